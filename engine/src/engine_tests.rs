@@ -336,6 +336,22 @@ fn exec_runs_all_or_nothing() {
 }
 
 #[test]
+fn a_transaction_of_an_import_is_executed_only_at_its_mark() {
+    for (level, key, count) in
+        [(30, "holdfast:import:1", 3), (31, "holdfast:import:1", 1), (31, "k", 3)]
+    {
+        let mut client = Client { level, ..Client::new() };
+        let commands = [&format!("SET {key} 5 IFEQ 5"), "INCR n", &format!("SET {key} 9")];
+        client.run(&format!("SET {key} 5"));
+        client.exec(&[], &commands);
+        client.exec(&[], &commands);
+        client.run(&format!("DEL {key}"));
+        assert_eq!(client.exec(&[], &commands)[0].2 == "*-1\r\n", count == 1);
+        assert_eq!(client.run("GET n"), format!("$1\r\n{count}\r\n"));
+    }
+}
+
+#[test]
 fn select_inside_exec_lasts_to_its_end() {
     let mut client = Client::new();
     let commands = ["SET k 0", "SELECT 3", "SET k 3", "SELECT 99", "SELECT x", "GET k"];

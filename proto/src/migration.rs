@@ -18,11 +18,14 @@ pub const CROSSSLOT: &str = "CROSSSLOT Keys in request don't hash to the same sl
 pub const OUTDATED: &str = "TRYAGAIN Slots have moved; the command was not executed";
 
 /// `CLIENT SETNAME` of restores and imports. A proxy that has stood still closes such connections unread: what they have sent may have
-/// been done over others since.
+/// been done over others since. For the same reason none of their writes is sent to a shard once they are closed.
 pub const LOADER_NAME: &str = "holdfast-loader";
 /// A key of database 0 that is there until a restore, or the import of files, has finished.
 pub const RESTORE_MARK: &str = "holdfast:restoring";
 /// Likewise for the import from a running server.
+///
+/// Keys that begin so say how far each slot is. From behaviour level 31 on, a transaction whose first command is `SET key value IFEQ
+/// value` of such a key fails as after a `WATCH` unless that holds: so none is executed twice, however late it comes.
 pub const IMPORT_MARK: &str = "holdfast:import";
 /// That is a hash, which may stay for a while with this field and value.
 pub const IMPORT_FINISHED: (&str, &str) = ("phase", "finished");

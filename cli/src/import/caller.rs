@@ -1,10 +1,9 @@
 //! Commands to the cluster one at a time, each of which may be executed twice, but not after a later one.
 
 use super::primaries::Info;
-use super::sender::FENCE;
 use crate::claim::Lost;
 use crate::client::Connection;
-use crate::load::{PASSING, Target};
+use crate::load::{FENCE, PASSING, RETRY_PAUSE, Target};
 use anyhow::{Context, bail};
 use holdfast_proto::resp::reply::Value;
 use std::collections::BTreeMap;
@@ -13,7 +12,6 @@ use std::time::{Duration, Instant};
 
 /// A cluster that does not answer is waited for so long.
 pub(super) const OUTAGE_MAX: Duration = Duration::from_secs(600);
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// Whether commands are sent only while the target's claim holds.
 #[derive(Clone, Copy, PartialEq, Eq)]

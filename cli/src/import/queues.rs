@@ -2,7 +2,8 @@
 //!
 //! Commands of one slot go one transaction after the other, each with its place in the source's stream: the key
 //! [`mark`](super::marks::StreamId::mark) of the slot holds it afterwards. So when a connection breaks and it is not known what became of a
-//! transaction, the mark tells; and what is begun again after a restart skips what is done. Transactions of
+//! transaction, the mark tells, and the shard refuses one that comes after the mark has gone on; what is begun again after a restart
+//! skips what is done. Transactions of
 //! different slots run at the same time.
 
 use super::marks::Marks;
@@ -19,6 +20,8 @@ const BYTES_MAX: usize = 256 * 1024;
 pub(super) struct Transaction {
     pub(super) slot: Slot,
     pub(super) database: u32,
+    /// What the mark says before it, if that is known.
+    pub(super) after: Option<u64>,
     /// Never empty, in order.
     pub(super) parts: Vec<Part>,
 }
@@ -47,7 +50,7 @@ pub(super) struct Queues {
     open: BTreeMap<u64, (Place, usize)>,
     /// Where everything taken ends.
     taken: Place,
-    /// What an earlier process has executed: a slot may be any number of transactions ahead of the saved place.
+    /// What was executed, also by an earlier process: a slot may be any number of transactions ahead of the saved place.
     executed: Marks,
     bytes: usize,
 }
@@ -110,13 +113,15 @@ impl Queues {
             parts.push(part.clone());
         }
         queue.busy = parts.len();
-        Some(Transaction { slot, database, parts })
+        let after = self.executed.get(&(slot, database)).copied();
+        Some(Transaction { slot, database, after, parts })
     }
 
     /// The transaction under way in a slot is done.
     pub(super) fn done(&mut self, slot: Slot) {
         let queue = &mut self.queues[slot.index()];
-        for (_, part) in queue.parts.drain(..std::mem::take(&mut queue.busy)) {
+        for (database, part) in queue.parts.drain(..std::mem::take(&mut queue.busy)) {
+            self.executed.insert((slot, database), part.end);
             self.bytes -= part.bytes();
             if let Some((_, left)) = self.open.get_mut(&part.end) {
                 *left -= 1;
@@ -188,7 +193,8 @@ mod tests {
         assert_eq!(queues.place(), place(10));
         queues.done(slot(1));
         assert_eq!(queues.place(), place(40));
-        assert_eq!(ends(&queues.next_transaction().unwrap()), [50]);
+        let third = queues.next_transaction().unwrap();
+        assert_eq!((first.after, third.after, ends(&third)), (None, Some(30), vec![50]));
         queues.done(slot(1));
         assert!(queues.is_idle() && queues.bytes() == 0);
         assert_eq!(queues.place(), place(50));

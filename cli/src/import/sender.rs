@@ -4,17 +4,11 @@ use super::marks::StreamId;
 use super::queues::{Part, Transaction};
 use crate::claim::Lost;
 use crate::client::Connection;
-use crate::load::{Target, passes};
-use anyhow::{Context, anyhow};
+use crate::load::{FENCE, RETRY_PAUSE, Target, passes};
+use anyhow::{Context, anyhow, bail};
 use holdfast_proto::resp::reply::Value;
 use holdfast_proto::slot::Slot;
 use std::sync::Arc;
-use std::time::Duration;
-
-/// A proxy holds requests for up to 10 s while a shard has no primary. Once so much has passed since a connection
-/// was lost, nothing that went over it is executed any more.
-pub(super) const FENCE: Duration = Duration::from_secs(15);
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// One connection to the cluster.
 pub(super) struct Sender {
@@ -25,11 +19,24 @@ pub(super) struct Sender {
 }
 
 /// What became of one transaction.
+#[derive(Clone, Copy, PartialEq, Eq)]
 enum Outcome {
     Executed,
+    /// It may be sent now.
+    Due,
     /// Surely not.
     NotExecuted,
+    /// Not, because its mark says something else: an earlier attempt has come late, or a flush has taken it.
+    Overtaken,
     Unclear,
+}
+
+impl Outcome {
+    /// `None`: the error does not pass.
+    fn of_error(text: &[u8]) -> Option<Self> {
+        let is_unclear = text.starts_with(b"OUTCOMEUNKNOWN");
+        passes(text).then_some(if is_unclear { Self::Unclear } else { Self::NotExecuted })
+    }
 }
 
 /// The cluster does not let this connection have a database.
@@ -60,33 +67,31 @@ impl Sender {
 
     /// A SELECT is not sent together with them: after its refusal they would be executed in another database.
     async fn send_in_one_database(&mut self, mut left: Vec<Transaction>) -> anyhow::Result<()> {
-        let mut check = false;
-        loop {
-            if check {
-                match self.drop_executed(&mut left).await {
-                    Ok(()) => check = false,
-                    Err(error) if error.is::<NoDatabase>() => return Err(error),
-                    Err(_) => {
-                        self.reconnect().await;
-                        continue;
-                    }
+        while !left.is_empty() {
+            let outcomes = if !self.prepare(left[0].database).await? {
+                vec![Outcome::NotExecuted; left.len()]
+            } else if left.iter().any(|transaction| transaction.after.is_none()) {
+                self.read_marks(&mut left).await?
+            } else {
+                self.attempt(&left).await?
+            };
+            let mut each = outcomes.iter();
+            left.retain_mut(|transaction| {
+                let outcome = each.next();
+                if matches!(outcome, Some(Outcome::Unclear | Outcome::Overtaken)) {
+                    transaction.after = None;
                 }
-            }
-            if left.is_empty() {
-                return Ok(());
-            }
-            let outcomes = self.attempt(&left).await?;
-            let unclear = outcomes.iter().any(|outcome| matches!(outcome, Outcome::Unclear));
-            let mut outcomes = outcomes.into_iter();
-            left.retain(|_| !matches!(outcomes.next(), Some(Outcome::Executed)));
-            if unclear {
+                outcome != Some(&Outcome::Executed)
+            });
+            // For shards below behaviour level 31, and so that no mark is made after the import's end.
+            if outcomes.contains(&Outcome::Unclear) {
                 tokio::time::sleep(FENCE).await;
-                check = true;
             }
-            if !left.is_empty() {
+            if outcomes.iter().any(|it| matches!(it, Outcome::Unclear | Outcome::NotExecuted)) {
                 self.reconnect().await;
             }
         }
+        Ok(())
     }
 
     /// Perhaps another proxy is better.
@@ -95,23 +100,61 @@ impl Sender {
         tokio::time::sleep(RETRY_PAUSE).await;
     }
 
-    /// Asks the slots' marks what is done.
-    async fn drop_executed(&mut self, transactions: &mut Vec<Transaction>) -> anyhow::Result<()> {
-        for transaction in transactions.iter_mut() {
-            let mark = self.stream.mark(transaction.slot);
-            let connection = self.select(transaction.database).await?;
-            let done = match connection.call(&["GET", &mark]).await? {
-                Value::Bulk(offset) => std::str::from_utf8(&offset)?.parse()?,
-                Value::Null => 0,
-                other => return Err(anyhow!("{other:?}")),
-            };
-            transaction.parts.retain(|part: &Part| part.end > done);
+    /// Whether there is a connection in this database, and the import is still this process's. An error is one that does not pass.
+    async fn prepare(&mut self, database: u32) -> anyhow::Result<bool> {
+        let ready = async {
+            self.select(database).await?;
+            // While this process was suspended, or the cluster out of reach, another one may have done all of it.
+            self.target.check_claim().await
+        };
+        match ready.await {
+            Err(error) if error.is::<Lost>() || error.is::<NoDatabase>() => Err(error),
+            ready => Ok(ready.is_ok()),
         }
-        transactions.retain(|transaction| !transaction.parts.is_empty());
-        Ok(())
     }
 
-    async fn select(&mut self, database: u32) -> anyhow::Result<&mut Connection> {
+    /// Asks the marks that are not known what is done, and makes those that are missing. As a write it comes behind all that is in
+    /// the log, committed or not.
+    async fn read_marks(&mut self, all: &mut [Transaction]) -> anyhow::Result<Vec<Outcome>> {
+        let (connection, _) = self.connection.as_mut().expect("it was prepared");
+        for transaction in all.iter().filter(|transaction| transaction.after.is_none()) {
+            let mark = self.stream.mark(transaction.slot);
+            // Anything higher would have changes skipped if this came late, after another snapshot.
+            connection.push(&["SET", &mark, "0", "NX", "GET"]);
+        }
+        let mut is_broken = connection.flush().await.is_err();
+        let mut outcomes = vec![Outcome::Due; all.len()];
+        for (transaction, outcome) in all.iter_mut().zip(&mut outcomes) {
+            if transaction.after.is_some() {
+                continue;
+            }
+            let answer = if is_broken { None } else { connection.reply().await.ok() };
+            is_broken = answer.is_none();
+            let done = match answer {
+                Some(Value::Bulk(offset)) => std::str::from_utf8(&offset)?.parse()?,
+                Some(Value::Null) => 0,
+                Some(Value::Error(text)) => {
+                    *outcome = Outcome::of_error(&text).ok_or_else(|| {
+                        anyhow!("SET of a mark: {}", String::from_utf8_lossy(&text))
+                    })?;
+                    continue;
+                }
+                Some(other) => bail!("SET of a mark: {other:?}"),
+                None => {
+                    *outcome = Outcome::Unclear;
+                    continue;
+                }
+            };
+            transaction.after = Some(done);
+            transaction.parts.retain(|part: &Part| part.end > done);
+            if transaction.parts.is_empty() {
+                *outcome = Outcome::Executed;
+            }
+        }
+        Ok(outcomes)
+    }
+
+    async fn select(&mut self, database: u32) -> anyhow::Result<()> {
         if self.connection.is_none() {
             self.connection = Some((self.target.connect(self.number).await?, 0));
         }
@@ -124,34 +167,25 @@ impl Sender {
             }
             *selected = database;
         }
-        Ok(connection)
+        Ok(())
     }
 
     /// Sends all at once and reads the answers. An error is one that does not pass.
     async fn attempt(&mut self, transactions: &[Transaction]) -> anyhow::Result<Vec<Outcome>> {
-        let nothing = || transactions.iter().map(|_| Outcome::NotExecuted).collect();
-        let target = Arc::clone(&self.target);
-        let ready = async {
-            self.select(transactions[0].database).await?;
-            // While this process was suspended, or the cluster out of reach, another one may have done all of it.
-            target.check_claim().await
-        };
-        match ready.await {
-            Ok(()) => {}
-            Err(error) if error.is::<Lost>() || error.is::<NoDatabase>() => return Err(error),
-            Err(_) => return Ok(nothing()),
-        }
-        let Some((connection, _)) = &mut self.connection else { return Ok(nothing()) };
+        let (connection, _) = self.connection.as_mut().expect("it was prepared");
         let mut answers = Vec::new();
         for transaction in transactions {
+            let mark = self.stream.mark(transaction.slot);
+            let after = transaction.after.expect("the marks were read").to_string();
             connection.push(&["MULTI"]);
+            connection.push(&["SET", &mark, &after, "IFEQ", &after]);
             let commands = transaction.parts.iter().flat_map(|part| &part.commands);
             commands.for_each(|command| connection.push(command));
             let end = transaction.parts.last().map_or(0, |part| part.end).to_string();
-            connection.push(&["SET", &self.stream.mark(transaction.slot), &end]);
+            connection.push(&["SET", &mark, &end]);
             connection.push(&["EXEC"]);
             let commands: usize = transaction.parts.iter().map(|part| part.commands.len()).sum();
-            answers.push(1 + commands + 1);
+            answers.push(2 + commands + 1);
         }
         let sent = connection.flush().await;
         let mut outcomes = Vec::with_capacity(transactions.len());
@@ -185,11 +219,8 @@ async fn read_outcome(
         Value::Error(text) => {
             // What was refused before EXEC says why EXEC is.
             let text = refused.as_ref().unwrap_or(text);
-            if text.starts_with(b"OUTCOMEUNKNOWN") {
-                return Ok(Outcome::Unclear);
-            }
-            if passes(text) {
-                return Ok(Outcome::NotExecuted);
+            if let Some(outcome) = Outcome::of_error(text) {
+                return Ok(outcome);
             }
             text
         }
@@ -197,7 +228,7 @@ async fn read_outcome(
             Some(failed) => failed.as_bytes().unwrap_or_default(),
             None => return Ok(Outcome::Executed),
         },
-        // Nobody watches anything here.
+        Value::NullArray | Value::Null => return Ok(Outcome::Overtaken),
         other => return Err(anyhow!("EXEC: {other:?}")),
     };
     Err(anyhow!("{}", String::from_utf8_lossy(text)))
@@ -207,7 +238,7 @@ async fn read_outcome(
 /// Which command the cluster would not do.
 fn describe(transaction: &Transaction, answer: &Value) -> String {
     let failed = match answer {
-        Value::Array(answers) => answers.iter().position(Value::is_error),
+        Value::Array(answers) => answers.iter().skip(1).position(Value::is_error),
         _ => None,
     };
     let mut commands = transaction.parts.iter().flat_map(|part| &part.commands);
@@ -221,14 +252,53 @@ fn describe(transaction: &Transaction, answer: &Value) -> String {
 mod tests {
     use super::*;
     use crate::claim::tests::TakenOver;
+    use crate::client::Uri;
+    use bytes::BytesMut;
+    use holdfast_proto::resp::reply::decode;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
     #[tokio::test]
     async fn nothing_is_sent_for_an_import_that_was_taken_over() {
         let cluster = TakenOver::start().await;
         let parts = vec![Part { commands: vec![vec!["DEL".into(), "a".into()]], end: 1 }];
-        let transaction = Transaction { slot: Slot::of_key(b"a"), database: 0, parts };
+        let transaction = Transaction { slot: Slot::of_key(b"a"), database: 0, after: None, parts };
         let sender = Sender::new(Arc::clone(&cluster.target), 0, StreamId(0));
         assert!(sender.send(vec![transaction]).await.is_err_and(|error| error.is::<Lost>()));
         cluster.assert_only_asked();
+    }
+
+    /// What an earlier process had sent is executed after the mark was read.
+    #[tokio::test]
+    async fn what_has_overtaken_a_transaction_is_not_repeated() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let uri = Uri::parse(&format!("redis://{}", listener.local_addr().unwrap())).unwrap();
+        let part = |name: &'static str, end| Part { commands: vec![vec![name.into()]], end };
+        let parts = vec![part("FIRST", 5), part("SECOND", 9)];
+        let transaction = Transaction { slot: Slot::default(), database: 0, after: None, parts };
+        let sender = Sender::new(Arc::new(Target::one(uri, None)), 0, StreamId(0));
+        let script = [
+            ("SET # 0 NX GET", "$-1"),
+            ("MULTI,SET # 0 IFEQ 0,FIRST,SECOND,SET # 9,EXEC", "+ + + + + *-1"),
+            ("SET # 0 NX GET", "$1 5"),
+            ("MULTI,SET # 5 IFEQ 5,SECOND,SET # 9,EXEC", "+ + + + *0"),
+        ];
+        let serve = async {
+            let (mut stream, mut input) = (listener.accept().await.unwrap().0, BytesMut::new());
+            for (commands, answers) in script {
+                for expected in commands.replace('#', &StreamId(0).mark(Slot::default())).split(',')
+                {
+                    let command = loop {
+                        match decode(&mut input).unwrap() {
+                            Some(command) => break command,
+                            None => assert_ne!(stream.read_buf(&mut input).await.unwrap(), 0),
+                        }
+                    };
+                    let words = command.as_array().unwrap().iter().filter_map(Value::as_bytes);
+                    assert_eq!(words.collect::<Vec<_>>().join(&b' '), expected.as_bytes());
+                }
+                stream.write_all((answers.replace(' ', "\r\n") + "\r\n").as_bytes()).await.unwrap();
+            }
+        };
+        tokio::join!(sender.send(vec![transaction]), serve).0.unwrap();
     }
 }

@@ -3,6 +3,7 @@
 use super::{Engine, NO_REPLICAS, Place};
 use crate::blocking::{BlockRequest, Waiter, WaiterName};
 use crate::command::{self, Ctx, Registered, cost};
+use crate::entry::Entry;
 use crate::growth::OUT_OF_MEMORY;
 use crate::growth::Scratch;
 use crate::keyspace::{Clock, Keys, Keyspace};
@@ -14,11 +15,14 @@ use crate::overhead::Estimate;
 use crate::random::Rng;
 use crate::reply::{REPLY_BYTES_MAX, Reply, TOO_LONG};
 use crate::script::lengths_in_dump;
+use crate::value::ValueRef;
 use holdfast_proto::acl;
 use holdfast_proto::frame::{
     AnswerStatus, BatchHeader, OUT_OF_ROOM, RUNS_LONG, RecordHeader, RecordOp, Watch, flags,
 };
+use holdfast_proto::migration::IMPORT_MARK;
 use holdfast_proto::resp::parse_array;
+use holdfast_proto::slot::Slot;
 use smallvec::SmallVec;
 
 /// Reads among so many commands of a record are executed however long that takes, if their replies count as alike
@@ -323,6 +327,20 @@ impl Engine {
         }
     }
 
+    /// Whether a transaction with this first command is an import's, and its mark has gone on: see [`IMPORT_MARK`].
+    fn is_overtaken(&self, db: u16, first: &[&[u8]]) -> bool {
+        let &[b"SET", key, _, b"IFEQ", expected] = first else { return false };
+        if self.space.level < 31 || !key.starts_with(IMPORT_MARK.as_bytes()) {
+            return false;
+        }
+        let keys = self.space.dbs[usize::from(db)].slot(Slot::of_key(key).index());
+        match keys.and_then(|keys| keys.entries.get(key)).map(Entry::value) {
+            Some(ValueRef::Int(value)) => itoa::Buffer::new().format(value).as_bytes() != expected,
+            Some(ValueRef::Str(value)) => value != expected,
+            _ => true,
+        }
+    }
+
     /// `None` if the body is malformed (nothing was executed).
     fn try_execute_all(
         &mut self,
@@ -337,7 +355,7 @@ impl Engine {
             _ => self.space.holds(Watch { index, version }),
         });
         let mut reply = Reply::new(out, place.resp3);
-        if !unchanged {
+        if !unchanged || exec.commands.first().is_some_and(|it| self.is_overtaken(place.db, it)) {
             reply.null_array();
             return Some(());
         }
