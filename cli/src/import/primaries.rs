@@ -63,7 +63,7 @@ impl Info {
 pub(super) async fn discover(uri: &str, cacert: Option<&Path>) -> anyhow::Result<Vec<Source>> {
     let uri = Uri { database: 0, ..Uri::parse(uri)? };
     let tls = uri.tls.then(|| ClientTls::new(cacert, false)).transpose()?;
-    let seed = Source { uri, tls, slots: Vec::new(), nodes: Vec::new() };
+    let seed = Source::alone(uri, tls);
     match seed.info().await?.field("cluster_enabled") {
         "1" => seed.primaries_known_to(&seed.uri).await.with_context(|| seed.name()),
         _ => Ok(vec![seed]),
@@ -71,6 +71,11 @@ pub(super) async fn discover(uri: &str, cacert: Option<&Path>) -> anyhow::Result
 }
 
 impl Source {
+    /// One that is not known to be of a cluster.
+    pub(super) fn alone(uri: Uri, tls: Option<ClientTls>) -> Self {
+        Self { uri, tls, slots: Vec::new(), nodes: Vec::new() }
+    }
+
     /// Host and port.
     pub(super) fn name(&self) -> String {
         format!("{}:{}", self.uri.host, self.uri.port)

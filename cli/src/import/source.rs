@@ -22,6 +22,8 @@ const ACK_EVERY: Duration = Duration::from_secs(1);
 /// A source sends a sign of life every ten seconds by default; while it saves a snapshot, every second.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 const RETRY_AFTER: Duration = Duration::from_millis(500);
+/// After snapshots that did not come through.
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(30);
 const READ_BYTES: usize = 256 * 1024;
 const LINE_BYTES_MAX: usize = 1024;
 /// The version that it takes us for. A source that sends the snapshot directly chooses a form that this one
@@ -94,8 +96,9 @@ pub(super) struct Link {
 
 impl Link {
     pub(super) async fn run(mut self) {
+        let mut pause = RETRY_AFTER;
         loop {
-            let Err(error) = self.session().await else { return };
+            let Err(error) = self.session(&mut pause).await else { return };
             self.shared.linked.store(false, Ordering::Relaxed);
             // Whoever listened may be gone.
             let told = match error.downcast::<Refusal>() {
@@ -108,12 +111,12 @@ impl Link {
             if told.is_err() {
                 return;
             }
-            tokio::time::sleep(RETRY_AFTER).await;
+            tokio::time::sleep(pause).await;
         }
     }
 
-    /// One connection, until it breaks.
-    async fn session(&mut self) -> anyhow::Result<()> {
+    /// One connection, until it breaks. `pause`: before the next one.
+    async fn session(&mut self, pause: &mut Duration) -> anyhow::Result<()> {
         let stream = connect(&self.source.primary().await?, self.source.tls.as_ref()).await?;
         let (reader, mut writer) = tokio::io::split(stream);
         let mut reader = Reader { stream: reader, buffer: Vec::new(), heard: Instant::now() };
@@ -136,6 +139,8 @@ impl Link {
         match words.as_slice() {
             ["+FULLRESYNC", history, offset] => {
                 let known = Known { history: (*history).to_owned(), offset: offset.parse()? };
+                // Each costs the source a fork, also one that finds no room here.
+                *pause = (*pause * 2).min(RETRY_AFTER_MAX);
                 self.fetch_snapshot(&mut reader, &mut writer, known).await?;
             }
             ["+CONTINUE", rest @ ..] => {
@@ -161,6 +166,7 @@ impl Link {
                 return Err(Refusal(text).into());
             }
         }
+        *pause = RETRY_AFTER;
         self.follow(&mut reader, &mut writer).await
     }
 
@@ -178,6 +184,8 @@ impl Link {
         let announced = || format!("{:?} announces no snapshot", String::from_utf8_lossy(&line));
         let mut transfer = Transfer::announced(&line).with_context(announced)?;
         let path = self.folder.join(format!("snapshot-{epoch}.rdb"));
+        // Something may have cleared it away.
+        std::fs::create_dir_all(&self.folder).with_context(|| self.folder.display().to_string())?;
         let mut file = File::create(&path).with_context(|| path.display().to_string())?;
         // What is left of broken transfers would take the room for the next.
         let path = TempPath::try_from_path(path)?;
@@ -199,9 +207,9 @@ impl Link {
         self.shared.done.store(known.offset, Ordering::Relaxed);
         self.shared.received.store(known.offset, Ordering::Relaxed);
         self.known = Some(known.clone());
-        self.received(&rest)?;
+        // Before anything else can fail: the next session goes on behind this snapshot.
         self.news.send(News::Snapshot { file: path, known, epoch }).await?;
-        Ok(())
+        self.received(&rest)
     }
 
     /// Puts the stream into the spool and says how far we are.
@@ -293,5 +301,39 @@ impl Reader {
             0 => bail!("the source closed the connection"),
             _ => Ok(()),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::client::Uri;
+    use rustix::fs::{MemfdFlags, SealFlags, fcntl_add_seals, memfd_create};
+    use std::os::fd::AsRawFd as _;
+
+    #[tokio::test]
+    async fn a_snapshot_is_told_although_its_folder_was_gone_and_the_spool_is_full() {
+        let full = memfd_create("spool", MemfdFlags::ALLOW_SEALING).unwrap();
+        fcntl_add_seals(&full, SealFlags::GROW).unwrap();
+        let spool = Spool::create(format!("/proc/self/fd/{}", full.as_raw_fd()).as_ref()).unwrap();
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let uri = Uri::parse(&format!("redis://{}", listener.local_addr().unwrap())).unwrap();
+        let (folder, (news, mut heard)) = (tempfile::tempdir().unwrap(), mpsc::channel(8));
+        let link = Link {
+            source: Source::alone(uri, None),
+            shared: Shared::new(spool),
+            folder: folder.path().join("gone"),
+            news,
+            known: None,
+            marked: 0,
+        };
+        tokio::spawn(link.run());
+        let mut asked_for_info = listener.accept().await.unwrap().0;
+        asked_for_info.write_all(b"$0\r\n\r\n").await.unwrap();
+        let mut server = listener.accept().await.unwrap().0;
+        server.write_all(b"+\r\n+\r\n+\r\n+FULLRESYNC a 7\r\n$3\r\nrdb*1\r\n").await.unwrap();
+        let first = heard.recv().await.unwrap();
+        assert!(matches!(first, News::Snapshot { .. }), "{first:?}");
+        assert!(matches!(heard.recv().await, Some(News::Trouble(_))));
     }
 }
