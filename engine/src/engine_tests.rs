@@ -14,7 +14,7 @@ mod costs;
 #[path = "eviction_tests.rs"]
 mod eviction;
 #[path = "heap_tests.rs"]
-mod heap;
+pub(crate) mod heap;
 #[path = "overhead_tests.rs"]
 mod overhead;
 #[path = "replica_tests.rs"]

@@ -22,6 +22,14 @@ fn count(freed: usize, taken: usize) {
     PEAK.set(PEAK.get().max(HELD.get()));
 }
 
+/// The most that `work` holds, beyond what was held before.
+pub(crate) fn peak_of(work: impl FnOnce()) -> usize {
+    let before = HELD.get();
+    PEAK.set(before);
+    work();
+    (PEAK.get() - before) as usize
+}
+
 // SAFETY: all is passed on to the system's allocator, and counting allocates nothing.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {

@@ -34,8 +34,8 @@ pub(super) struct Import {
     /// Read while it comes: so nothing can be wrong with it, and little is left to do, when it is installed.
     items: Vec<Item>,
     read: usize,
-    /// The places of large keys among them.
-    large: BTreeMap<(u16, Box<[u8]>), usize>,
+    /// The places of large keys among them, by database and checksum of the name: that may be longer than the value.
+    large: BTreeMap<(u16, u32), usize>,
 }
 
 impl Import {
@@ -51,7 +51,8 @@ impl Import {
             let rest = &self.stream[self.read..];
             if !self.large.is_empty()
                 && let Some(name) = stream::name(rest, cfg)
-                && let Some(place) = self.large.remove(&name)
+                && let Some(place) = self.large.remove(&(name.0, crc32fast::hash(&name.1)))
+                && matches!(&self.items[place], Item::Key(_, entry) if *entry.key() == *name.1)
             {
                 // Installing it counts as a change of the key all the same.
                 self.items[place] = Item::Deleted(name.0, name.1);
@@ -62,7 +63,7 @@ impl Import {
             if let Item::Key(db, entry) = &item
                 && len >= LARGE_ITEM_BYTES + entry.key().len()
             {
-                self.large.insert((*db, entry.key().into()), self.items.len());
+                self.large.insert((*db, crc32fast::hash(entry.key())), self.items.len());
             }
             self.items.push(item);
             self.read += len;

@@ -133,14 +133,19 @@ impl Engine {
 
     fn drop_keys(&mut self, lost: &Selection) {
         for (db, slot) in lost.tables(&self.space) {
-            let Some(table) = self.space.dbs[usize::from(db)].slot(slot) else { continue };
-            let mut keys: Vec<Box<[u8]>> = Vec::new();
-            table.entries.for_each(|entry| {
-                if lost.contains(db, entry.key()) {
-                    keys.push(entry.key().into());
+            // Bucket by bucket: the names of a whole slot may take as much as it does.
+            let (mut cursor, mut keys) = (0, Vec::<Box<[u8]>>::new());
+            while let Some(table) = self.space.dbs[usize::from(db)].slot(slot) {
+                cursor = table.entries.scan(cursor, |entry| {
+                    if lost.contains(db, entry.key()) {
+                        keys.push(entry.key().into());
+                    }
+                });
+                keys.drain(..).for_each(|key| self.space.move_out(db, &key));
+                if cursor == 0 {
+                    break;
                 }
-            });
-            keys.iter().for_each(|key| self.space.move_out(db, key));
+            }
         }
     }
 

@@ -395,6 +395,18 @@ fn long_names_that_pile_up_end_the_copy() {
 }
 
 #[test]
+fn long_names_are_held_twice_by_the_target_and_once_by_the_source() {
+    use crate::engine::tests::heap::peak_of;
+    let (mut pair, name, value) = (Pair::with(&[]), "n".repeat(440_000), "v".repeat(70_000));
+    (0..64).for_each(|number| pair.write(&[&format!("SET {{m}}{number}{name} {value}")]));
+    pair.piece_len = 1 << 20;
+    let peak = peak_of(|| pair.seal().unwrap());
+    let stream = &pair.target.engine.migration.import.as_ref().unwrap().stream;
+    assert!(peak < stream.capacity() + stream.len() * 3 / 2, "{peak}");
+    assert!(peak_of(|| pair.source.settle(1, false)) < 16 << 20);
+}
+
+#[test]
 fn names_that_come_and_go_do_not_travel() {
     let mut pair = Pair::with(&["SET {m}a 1"]);
     pair.copy();
