@@ -23,6 +23,8 @@ const TIGHT_PAUSE_MS: u64 = 60_000;
 const EARLY_COUNTS_MS: u64 = 3 * HOUR_MS;
 /// A plan that has got no further for so long is given up: the data have overtaken it, and while it is there no other one can begin.
 const HELD_MS: u64 = 45_000;
+/// So many moves of the same slots have failed, or all but the last: that need not be waited for.
+const MOVES_IN_VAIN: u64 = 4;
 /// Before the purpose of a resharding that nobody has asked for.
 const AUTOMATIC: &str = "automatic ";
 
@@ -31,7 +33,9 @@ const AUTOMATIC: &str = "automatic ";
 pub struct Balancer {
     /// The nonce of a plan and its next slot.
     next: Option<(u64, u32)>,
-    /// For how long that has been so while both its shards served: the move itself may be what ends their primaries.
+    /// When that was first seen, and the last move then.
+    since: (u64, u64),
+    /// For how long it has been so while both its shards served.
     held_ms: u64,
     /// When they were last seen to, unless they have not since.
     served_ms: Option<u64>,
@@ -51,15 +55,18 @@ impl Balancer {
         let is_served = next.is_some_and(|(_, next)| serves(next.from()) && serves(next.to()));
         let next = next.map(|(nonce, next)| (nonce, next.first));
         if std::mem::replace(&mut self.next, next) != next {
+            self.since = (unix_ms, view.topology.last_move_id);
             (self.held_ms, self.served_ms) = (0, None);
         }
         let before_ms = std::mem::replace(&mut self.served_ms, is_served.then_some(unix_ms));
         self.held_ms += before_ms.filter(|_| is_served).map_or(0, |it| unix_ms.abs_diff(it));
-        is_served
-            && self.held_ms >= HELD_MS
-            && view.topology.slot_move.is_none()
-            // Otherwise none could follow.
-            && is_its_hour(view, unix_ms)
+        let waits = is_served && self.held_ms >= HELD_MS && view.topology.slot_move.is_none();
+        // The move itself may be what ends the primaries, and the next one follows at once.
+        let fails = next.is_some()
+            && unix_ms.abs_diff(self.since.0) >= HELD_MS
+            && view.topology.last_move_id >= self.since.1 + MOVES_IN_VAIN;
+        // Otherwise none could follow.
+        (waits || fails) && is_its_hour(view, unix_ms)
     }
 
     /// The order for a rebalance, if one may begin. Repair goes before balance, and bytes before load, which has

@@ -13,6 +13,7 @@ use holdfast_proto::v1::move_step::Action;
 
 use super::orders::Orders;
 use crate::core::observer::Effect;
+use crate::core::sites::size;
 use crate::core::view::{ClusterView, Primary};
 
 /// Clients' requests queue behind a piece, in both executors and in the target's log. With a quarter of this a move
@@ -36,6 +37,8 @@ pub(super) struct Copy {
     pub(super) of: v1::SlotMove,
     /// Of source and target when it began.
     primaries: [Option<Primary>; 2],
+    /// The size of the source then.
+    source_bytes: u64,
     stage: Stage,
     offset: u64,
     /// Fetched, and when; not known to be staged.
@@ -49,6 +52,7 @@ impl Copy {
         Self {
             of: v1::SlotMove { id, transfer: Some(transfer), ..Default::default() },
             primaries: [transfer.from(), transfer.to()].map(|shard| view.serving(shard)),
+            source_bytes: size_of_source(view, &transfer),
             stage: Stage::Copying,
             offset: 0,
             pieces: VecDeque::new(),
@@ -60,6 +64,13 @@ impl Copy {
     pub(super) fn is_sealed(&self) -> bool {
         self.stage == Stage::Sealed
             || (self.stage == Stage::Frozen && bugs::active(Bug::CommitBeforeSeal))
+    }
+
+    /// Its slots as they may be by now: all that the source has gained may be theirs.
+    pub(super) fn grown(&self, view: &ClusterView) -> v1::SlotTransfer {
+        let part = self.of.transfer.unwrap_or_default();
+        let gained = size_of_source(view, &part).saturating_sub(self.source_bytes);
+        v1::SlotTransfer { bytes: part.bytes + gained, ..part }
     }
 
     pub(super) fn fail(&mut self) {
@@ -129,6 +140,10 @@ impl Copy {
             _ => self.fail(),
         }
     }
+}
+
+fn size_of_source(view: &ClusterView, part: &v1::SlotTransfer) -> u64 {
+    view.shard(part.from()).map_or(0, |shard| size(view, shard))
 }
 
 /// Proxies send libraries to the shards that own slots. One that was restored from before it had any has missed them too.

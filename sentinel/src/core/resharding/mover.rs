@@ -280,7 +280,9 @@ impl Mover {
         if copy.is_sealed() {
             return Some(ReshardStep::Commit(open.id));
         }
-        if job.paused || job.aborted || view.backing_up || !copy.can_go_on(view) {
+        // Clients may have taken the room since it began.
+        let bursts = weights::burst(view, &copy.grown(view), self.code_bytes).is_some();
+        if job.paused || job.aborted || view.backing_up || bursts || !copy.can_go_on(view) {
             copy.fail();
             return Some(ReshardStep::AbortMove(open.id));
         }

@@ -451,6 +451,55 @@ fn outages_do_not_count_against_an_automatic_rebalance_nor_save_it() {
 }
 
 #[test]
+fn an_automatic_rebalance_whose_moves_keep_failing_is_given_up() {
+    for moves_each_time in [0, 2] {
+        let mut view = filled([85, 0]);
+        topology_mut(&mut view).resharding = begun(&mut Balancer::default(), &view, 0).ok();
+        topology_mut(&mut view).slot_move = Some(v1::SlotMove::default());
+        let mut balancer = Balancer::default();
+        let given_up = [0, 30_000, 60_000].map(|ms| {
+            topology_mut(&mut view).last_move_id += moves_each_time;
+            balancer.gives_up(&view, ms)
+        });
+        assert_eq!(given_up, [false, false, moves_each_time > 0]);
+    }
+}
+
+#[test]
+fn a_large_move_ends_when_clients_take_its_room() {
+    let mut view = cluster(2);
+    view.nodes.values_mut().for_each(|node| node.disk_left_bytes = 9_000 * MIB);
+    for node in &mut topology_mut(&mut view).nodes {
+        (node.memory_bytes, node.memory_pool) = (512 * MIB, node.id as _);
+    }
+    let transfers = vec![v1::SlotTransfer { from: 1, to: 2, ..Default::default() }];
+    topology_mut(&mut view).resharding = Some(v1::Resharding { transfers, ..Default::default() });
+    let (mut mover, mut out, now) = (super::Mover::default(), Vec::new(), Duration::from_secs(60));
+    mover.next(Duration::ZERO, &view, &mut out);
+    mover.next(now, &view, &mut out);
+    let Some(Effect::Order(NodeOrder {
+        node,
+        shard,
+        order: v1::order_request::Order::MoveSlots(step),
+    })) = out.pop()
+    else {
+        panic!("nothing is weighed")
+    };
+    let weights = vec![v1::SlotWeight { bytes: 80 * MIB, ..Default::default() }];
+    let reply = v1::OrderReply { done: true, weights, ..Default::default() };
+    mover.answered(now, shard, (node, step), Some(Box::new(reply)));
+    let Some(ReshardStep::BeginMove(begun)) = mover.next(now, &view, &mut out) else {
+        panic!("none begins")
+    };
+    let topology = topology_mut(&mut view);
+    topology.last_move_id = begun.id;
+    topology.slot_move = Some(v1::SlotMove { phase: v1::MovePhase::Copying.into(), ..begun });
+    assert_eq!(mover.next(now, &view, &mut out), None);
+    status_mut(&mut view, 1).used_memory = 100 * MIB;
+    assert_eq!(mover.next(now, &view, &mut out), Some(ReshardStep::AbortMove(begun.id)));
+}
+
+#[test]
 fn a_move_is_decided_once_and_shares_of_memory_shrink_last() {
     use ReshardStep::{AbortMove, Begin, BeginMove, Commit, End, EndMove};
     let view = cluster(1);

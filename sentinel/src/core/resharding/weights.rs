@@ -284,28 +284,37 @@ pub(super) fn obstacle_with(
             part.to()
         ));
     }
-    let hosts = |node: &&v1::NodeInfo| {
-        view.is_live(node.id()) && target.replicas.iter().any(|r| r.node() == node.id())
-    };
-    let lack = view.topology.nodes.iter().filter(hosts).find_map(|node| {
+    let lack = view.topology.nodes.iter().filter(|it| hosts(view, it, target)).find_map(|node| {
         Some(format!("node {:#} has too little {}", node.id(), lacks_room(view, node, part.bytes)?))
     });
-    // Only a single slot is larger than a move. Its source's primary holds it once more, and each copy of its target twice.
-    let source = view.serving(part.from())?.node;
+    lack.or_else(|| burst(view, part, code_bytes))
+}
+
+fn hosts(view: &ClusterView, node: &v1::NodeInfo, shard: &v1::ShardInfo) -> bool {
+    view.is_live(node.id()) && shard.replicas.iter().any(|r| r.node() == node.id())
+}
+
+/// Names a node that cannot hold a move on its way: the source's primary has it once more, and each copy of the target twice.
+/// Only a single slot, or code, is larger than a move should be.
+pub(super) fn burst(
+    view: &ClusterView,
+    part: &v1::SlotTransfer,
+    code_bytes: u64,
+) -> Option<String> {
+    let (source, target) = (view.serving(part.from())?.node, view.shard(part.to())?);
     let bytes =
         part.bytes + if needs_libraries(view, part.from(), target) { code_bytes } else { 0 };
     let bursts = |node: &&v1::NodeInfo| {
         let sharing = view.topology.nodes.iter().filter(|it| it.memory_pool == node.memory_pool);
-        let times: u64 =
-            sharing.map(|it| 2 * u64::from(hosts(&it)) + u64::from(it.id() == source)).sum();
+        let times: u64 = sharing
+            .map(|it| 2 * u64::from(hosts(view, it, target)) + u64::from(it.id() == source))
+            .sum();
         times > 0 && would_burst(view, node, times * bytes) && !bugs::active(Bug::LargeSlotKills)
     };
-    lack.or_else(|| {
-        let node = view.topology.nodes.iter().filter(|_| bytes > MOVE_BYTES_MAX).find(bursts)?;
-        let (id, slot, mib) = (node.id(), part.first, bytes >> 20);
-        let with = if bytes > part.bytes { ", with scripts and libraries," } else { "" };
-        Some(format!(
-            "node {id:#} has too little memory to move slot {slot} of {mib} MiB{with} at once"
-        ))
-    })
+    let node = view.topology.nodes.iter().filter(|_| bytes > MOVE_BYTES_MAX).find(bursts)?;
+    let (id, slot, mib) = (node.id(), part.first, bytes >> 20);
+    let with = if bytes > part.bytes { ", with scripts and libraries," } else { "" };
+    Some(format!(
+        "node {id:#} has too little memory to move slot {slot} of {mib} MiB{with} at once"
+    ))
 }
