@@ -132,6 +132,8 @@ pub(crate) struct Waiters {
     ready: VecDeque<(u16, Box<[u8]>)>,
     /// The same, to be looked up.
     is_ready: BTreeSet<(u16, Box<[u8]>)>,
+    /// Databases that the current record has swapped, from level 31 on.
+    swapped: BTreeSet<u16>,
     resumed: Option<u64>,
     /// Those that the current record runs again because their time has come, in the order in which they blocked.
     looking: Vec<u64>,
@@ -246,6 +248,7 @@ impl Waiters {
         if self.waiters.is_empty() {
             self.ready.clear();
             self.is_ready.clear();
+            self.swapped.clear();
         }
         Some(waiter)
     }
@@ -352,9 +355,30 @@ impl Waiters {
         self.keys_changed(|of, of_key| of == db && of_key.group_readers > 0);
     }
 
-    /// Every key of two databases that somebody waits for is looked at again: SWAPDB.
-    pub(crate) fn databases_changed(&mut self, dbs: [u16; 2]) {
-        self.keys_changed(|db, _| dbs.contains(&db));
+    /// SWAPDB. Below level 31 every key of the two that somebody waits for is looked at again, and its name is copied twice for that.
+    pub(crate) fn databases_changed(&mut self, dbs: [u16; 2], level: u16) {
+        if level < 31 {
+            self.keys_changed(|db, _| dbs.contains(&db));
+        } else if !self.is_empty() {
+            self.swapped.extend(dbs);
+        }
+    }
+
+    /// At the end of a record: notes those keys of swapped databases that may end a wait, by what each key is now.
+    pub(crate) fn note_swapped(&mut self, kind_of: impl Fn(u16, &[u8]) -> Option<BlockKind>) {
+        if self.swapped.is_empty() {
+            return;
+        }
+        let swapped = std::mem::take(&mut self.swapped);
+        for (place, of_key) in self.by_key.iter().filter(|(place, _)| swapped.contains(&place.0)) {
+            let is_wanted =
+                |kind| of_key.orders.iter().any(|it| self.waiters[it].request.kind == kind);
+            if (of_key.group_readers > 0 || kind_of(place.0, &place.1).is_some_and(is_wanted))
+                && self.is_ready.insert(place.clone())
+            {
+                self.ready.push_back(place.clone());
+            }
+        }
     }
 
     fn keys_changed(&mut self, has_changed: impl Fn(u16, &OfKey) -> bool) {

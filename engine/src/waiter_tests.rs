@@ -373,6 +373,18 @@ fn a_flush_does_not_copy_the_keys_that_are_waited_for() {
 }
 
 #[test]
+fn a_swap_copies_only_the_keys_that_end_a_wait() {
+    let mut client = Client::new();
+    let keys: String = (0..20_000).map(|number| format!(" k{number}")).collect();
+    client.exec(&[], &["SELECT 1", "SET k1 x", "ZADD k2 1 x"]);
+    assert_eq!(client.all(&format!("BLPOP{keys} 0")), blocked(2));
+    let peak = heap::peak_of(|| assert_eq!(client.all("SWAPDB 0 1").len(), 1));
+    assert!(peak < 700_000, "{peak}");
+    client.exec(&[], &["SELECT 1", "RPUSH k3 x"]);
+    assert_eq!(client.all("SWAPDB 0 1")[1], reply(2, "*2\r\n$2\r\nk3\r\n$1\r\nx\r\n"));
+}
+
+#[test]
 fn a_key_that_goes_ends_the_readers_of_groups_that_are_still_there() {
     let mut client = Client::new();
     client.run("XGROUP CREATE s g $ MKSTREAM");

@@ -36,6 +36,16 @@ const ELEMENTS_PER_LOOK: usize = 8;
 /// Of all waiters that a record runs. Each may have a group of its own, in which a whole stream is pending.
 const CLAIMED_BYTES_MAX: usize = 16 << 20;
 
+/// Which waits a value can end.
+fn kind_of(value: ValueRef<'_>) -> Option<BlockKind> {
+    match value {
+        ValueRef::List(_) => Some(BlockKind::List),
+        ValueRef::ZSet(_) => Some(BlockKind::ZSet),
+        ValueRef::Stream(_) => Some(BlockKind::Stream),
+        _ => None,
+    }
+}
+
 impl Engine {
     /// Ends the wait of a blocked command and answers it (unless its client is gone); whether it
     /// waited.
@@ -142,6 +152,11 @@ impl Engine {
         let is_bounded = self.space.level >= 23 && !bugs::active(Bug::WaitersClaimAll);
         let claims_left = is_bounded.then_some(CLAIMED_BYTES_MAX);
         let turn = &mut Turn { seed, index, replied: 0, claims_left, looks: 0 };
+        let dbs = &self.space.dbs;
+        self.space.waiters.note_swapped(|db, key| {
+            let keys = dbs[usize::from(db)].slot(Slot::of_key(key).index())?;
+            kind_of(keys.entries.get(key)?.value())
+        });
         if let Some(order) = self.space.waiters.take_resumed() {
             self.serve_by_any_key(order, turn, position, out);
         }
@@ -199,12 +214,7 @@ impl Engine {
     fn kind_of(&mut self, (db, key): &(u16, Box<[u8]>)) -> Option<BlockKind> {
         let clock =
             Clock { now_ms: self.time_ms, applied_ms: self.time_ms, apply: true, script: false };
-        match self.space.keys(*db, clock).peek(key)? {
-            ValueRef::List(_) => Some(BlockKind::List),
-            ValueRef::ZSet(_) => Some(BlockKind::ZSet),
-            ValueRef::Stream(_) => Some(BlockKind::Stream),
-            _ => None,
-        }
+        kind_of(self.space.keys(*db, clock).peek(key)?)
     }
 
     /// Whether it has read streams in vain, or is left to a later entry: nothing that another waiter does changes that.
