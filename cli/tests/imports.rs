@@ -540,6 +540,34 @@ async fn an_interrupted_finish_does_not_cut_over_later() {
 }
 
 #[tokio::test]
+async fn a_new_snapshot_takes_the_place_of_the_libraries_of_the_former() {
+    let folder = tempfile::tempdir().unwrap();
+    let Some(redis) = Redis::start(folder.path(), ports(), &[]).await else { return };
+    let mut source = redis.connect().await;
+    let cluster = Cluster::start(&folder.path().join("cluster"), &options(1, 1)).await.unwrap();
+    let mut target = cluster.connect().await.unwrap();
+    let load = |library: &str, function: &str| {
+        format!(
+            "FUNCTION LOAD #!lua\tname={library}\nredis.register_function('{function}',function()return\t'{library}'end)"
+        )
+    };
+    calls(&mut target, &load("own", "g")).await;
+    calls(&mut source, &load("v1", "f")).await;
+    let mut import = Import::start(&cluster, &[&redis.uri]);
+    reach(&cluster, &mut import, 0).await;
+    // Under another history the source sends a snapshot.
+    let anew = "REPLICAOF 127.0.0.1 1; REPLICAOF NO ONE; ".repeat(2);
+    kill_process(Pid::from_child(&import.0), Signal::STOP).unwrap();
+    calls(&mut source, &format!("{anew}FUNCTION FLUSH; {}; SET a 1", load("v2", "f"))).await;
+    kill_process(Pid::from_child(&import.0), Signal::CONT).unwrap();
+    until(&mut target, &["EXISTS", "a"], "1").await;
+    catch_up(&cluster, &mut import, &mut source).await;
+    import.finish(&cluster).await;
+    assert_eq!(texts(&call(&mut target, &["FCALL", "f", "0"]).await), ["v2"]);
+    assert_eq!(texts(&call(&mut target, &["FCALL", "g", "0"]).await), ["own"]);
+}
+
+#[tokio::test]
 async fn a_server_without_psync_is_copied_key_by_key() {
     let folder = tempfile::tempdir().unwrap();
     let without = ["--rename-command", "PSYNC", ""];

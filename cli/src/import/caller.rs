@@ -151,6 +151,15 @@ impl Caller {
         Ok(used.into_iter().collect())
     }
 
+    /// The names of the libraries of functions, unless the cluster refuses to tell.
+    pub(super) async fn libraries(&mut self) -> anyhow::Result<Option<Vec<String>>> {
+        let answers = self.call_all(0, &[["FUNCTION", "LIST"]]).await?;
+        let name = |library: &Value| {
+            Some(String::from_utf8_lossy(library.as_array()?.get(1)?.as_bytes()?).into_owned())
+        };
+        Ok(answers.first().and_then(Value::as_array).and_then(|all| all.iter().map(name).collect()))
+    }
+
     pub(super) fn target(&self) -> &Target {
         &self.target
     }

@@ -8,7 +8,7 @@ use super::live::SAVE_EVERY;
 use super::marks::is_own;
 use super::primaries::Source;
 use super::scan::{Scan, for_each};
-use super::state::{self, Phase, State};
+use super::state::{Phase, State, Wish};
 use crate::load::{self, Key, Target, VALUE_BYTES_MAX};
 use anyhow::bail;
 use holdfast_proto::resp::reply::Value;
@@ -51,11 +51,11 @@ impl Copier {
     }
 
     /// Until somebody wants the import to end.
-    pub(super) async fn follow(&mut self) -> anyhow::Result<()> {
+    pub(super) async fn follow(&mut self, wish: &Wish) -> anyhow::Result<()> {
         loop {
             if !self.catch_up().await? {
                 self.copy_all().await?;
-            } else if state::is_to_finish(&mut self.here).await? {
+            } else if wish.was_seen(&mut self.here).await? {
                 return Ok(());
             }
             tokio::time::sleep(COPY_EVERY).await;

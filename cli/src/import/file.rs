@@ -118,7 +118,14 @@ pub(super) async fn load(
     });
     for code in workers.finish(reading.await?).await? {
         let words: [&[u8]; 4] = [b"FUNCTION", b"LOAD", b"REPLACE", &code];
-        target.write(&words).await?;
+        target.write(&words).await.map_err(|error| {
+            match format!("{error:#}").contains("already exists") {
+                true => error.context(
+                    "a library of this cluster is in the way (FUNCTION LIST, FUNCTION DELETE)",
+                ),
+                false => error,
+            }
+        })?;
     }
     Ok(())
 }

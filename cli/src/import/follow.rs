@@ -5,7 +5,7 @@ use super::copier::{Copier, INEXACT};
 use super::live::{Live, Plan};
 use super::marks::StreamId;
 use super::primaries::{self, SLOTS_MOVE, Source};
-use super::state::{self, Phase, State};
+use super::state::{self, Phase, State, Wish};
 use super::{ImportArgs, events, finish};
 use crate::claim::{self, Claim};
 use crate::cluster::ClusterArgs;
@@ -42,10 +42,10 @@ impl Follower {
         }
     }
 
-    async fn follow(&mut self) -> anyhow::Result<()> {
+    async fn follow(&mut self, wish: &Wish) -> anyhow::Result<()> {
         match self {
-            Self::Replica(live) => live.follow().await,
-            Self::Copier(copier) => copier.follow().await,
+            Self::Replica(live) => live.follow(wish).await,
+            Self::Copier(copier) => copier.follow(wish).await,
         }
     }
 }
@@ -124,7 +124,11 @@ async fn conduct(
 ) -> anyhow::Result<()> {
     let followed = async {
         loop {
-            try_join_all(followers.iter_mut().map(Follower::follow)).await?;
+            let wish = Wish::default();
+            try_join_all(followers.iter_mut().map(|follower| follower.follow(&wish))).await?;
+            if !state::is_to_finish(caller).await? {
+                continue;
+            }
             if finish::cut_over(caller, &mut followers, evictions, args, cluster).await? {
                 return anyhow::Ok(());
             }
@@ -221,7 +225,10 @@ async fn take_over(
     // Whoever asked an earlier process for it does not expect a pause of the source now.
     state::forget_finish(caller).await?;
     let former: Vec<_> = states.iter().map(|state| state.owner.clone()).collect();
-    states.resize_with(sources.len(), State::default);
+    let libraries = if states.is_empty() { caller.libraries().await? } else { None };
+    let libraries = libraries.map(|names| names.join(","));
+    states
+        .resize_with(sources.len(), || State { libraries: libraries.clone(), ..State::default() });
     let owner = claim::new_owner();
     for (number, (state, source)) in states.iter_mut().zip(sources).enumerate() {
         if state.known().is_none() || state.rules != rules {

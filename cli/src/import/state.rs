@@ -9,6 +9,7 @@ use crate::load::FENCE;
 use anyhow::{Context, ensure};
 use holdfast_platform::clock;
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// Where an import is.
@@ -49,6 +50,8 @@ pub(super) struct State {
     pub(super) slots: String,
     /// The cluster's co-location rules. What is done beyond `place` is marked in the slots that these gave.
     pub(super) rules: String,
+    /// Those that the cluster had before the import, with commas between their names, if that is known.
+    pub(super) libraries: Option<String>,
     /// Whether fields of hashes expire; known from [`Phase::Finishing`] on.
     pub(super) field_expiry: bool,
     /// In [`Phase::Finishing`]: no loss of power takes the import back to an earlier phase, so clients may write.
@@ -106,6 +109,7 @@ impl State {
             stream: StreamId(number("stream") as usize),
             slots: text("slots"),
             rules: text("rules"),
+            libraries: fields.get("libraries").filter(|names| *names != "?").cloned(),
             field_expiry: text("field_expiry") == "true",
             synced: text("synced") == "true",
             source: text("source"),
@@ -127,11 +131,12 @@ impl State {
         Ok(Some(state))
     }
 
-    fn fields(&self) -> [(&'static str, String); 16] {
+    fn fields(&self) -> [(&'static str, String); 17] {
         [
             ("stream", self.stream.0.to_string()),
             ("slots", self.slots.clone()),
             ("rules", self.rules.clone()),
+            ("libraries", self.libraries.clone().unwrap_or_else(|| "?".to_owned())),
             ("field_expiry", self.field_expiry.to_string()),
             ("synced", self.synced.to_string()),
             ("source", self.source.clone()),
@@ -243,6 +248,20 @@ impl State {
     }
 }
 
+/// What the followers of an import have seen of [`is_to_finish`]. One that has stopped for it waits for the others, so they
+/// stop too, although it may have been taken back.
+#[derive(Default)]
+pub(super) struct Wish(AtomicBool);
+
+impl Wish {
+    pub(super) async fn was_seen(&self, caller: &mut Caller) -> anyhow::Result<bool> {
+        if is_to_finish(caller).await? {
+            self.0.store(true, Ordering::Relaxed);
+        }
+        Ok(self.0.load(Ordering::Relaxed))
+    }
+}
+
 /// Whether somebody wants the import to end (`holdfast import finish`).
 pub(super) async fn is_to_finish(caller: &mut Caller) -> anyhow::Result<bool> {
     let reply = caller.call(0, &["HGET", OWN, "finish"]).await?;
@@ -271,6 +290,26 @@ mod tests {
         state.write_over(&mut caller, Some("other")).await.unwrap();
     }
 
+    #[tokio::test]
+    async fn a_wish_that_one_follower_has_seen_holds_for_all() {
+        use tokio::io::AsyncWriteExt as _;
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let uri = crate::client::Uri::parse(&format!("redis://{}", listener.local_addr().unwrap()));
+        let mut caller = Caller::new(crate::load::Target::one(uri.unwrap(), None).into());
+        let serve = async {
+            let mut stream = listener.accept().await.unwrap().0;
+            stream.write_all(b"$-1\r\n$1\r\n1\r\n$-1\r\n").await.unwrap();
+            stream
+        };
+        let look = async {
+            let wish = Wish::default();
+            for expected in [false, true, true] {
+                assert_eq!(wish.was_seen(&mut caller).await.unwrap(), expected);
+            }
+        };
+        tokio::join!(serve, look);
+    }
+
     #[test]
     fn a_state_survives_its_key() {
         let state = State {
@@ -278,6 +317,7 @@ mod tests {
             stream: StreamId(2),
             slots: "0-9".to_owned(),
             rules: "prefix a:".to_owned(),
+            libraries: Some("a,b".to_owned()),
             field_expiry: true,
             source: "db:6379".to_owned(),
             phase: Phase::Following,

@@ -21,12 +21,28 @@ impl Live {
         let (options, target) = (self.plan.options.clone(), Arc::clone(&self.plan.target));
         let found = self.showing_life(file::check(&files, &options)).await?;
         self.flush(None).await?;
+        self.delete_libraries().await?;
         self.showing_life(file::load(&files, &target, LATER_MS)).await?;
         self.stream = StreamReader::new(place.offset, place.database);
         self.queues = Queues::new(place);
         (self.resumed, self.level) = (false, Instant::now());
         (self.state.phase, self.state.note) = (Phase::Following, found.describe());
         self.state.write_own(&mut self.caller).await
+    }
+
+    /// Those that came from the source. Of a cluster, they may have come from another primary.
+    async fn delete_libraries(&mut self) -> anyhow::Result<()> {
+        let own = self.state.libraries.clone().filter(|_| self.plan.source.slots.is_empty());
+        let Some(own) = own else { return Ok(()) };
+        for name in self.caller.libraries().await?.unwrap_or_default() {
+            if own.split(',').all(|own| own != name) {
+                self.bar
+                    .suspend(|| eprintln!("holdfast: library {name} makes way for the snapshot's"));
+                self.caller.write_all(0, &[["FUNCTION", "DELETE", &name]]).await?;
+                self.state.renew(&mut self.caller).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Removes this stream's keys, marks included, from one database or from all.

@@ -16,7 +16,7 @@ use super::route::{self, Refused, Step, route};
 use super::sender::Sender;
 use super::source::{Link, News, Shared};
 use super::spool::Spool;
-use super::state::{self, Phase, State};
+use super::state::{Phase, State, Wish};
 use super::stream::{Command, StreamReader, Unit};
 use crate::load::Target;
 use anyhow::{Context, anyhow, bail, ensure};
@@ -124,14 +124,12 @@ impl Live {
     }
 
     /// Until somebody wants the import to end.
-    pub(super) async fn follow(&mut self) -> anyhow::Result<()> {
+    pub(super) async fn follow(&mut self, wish: &Wish) -> anyhow::Result<()> {
         loop {
             self.step().await?;
             if self.saved.elapsed() >= SAVE_EVERY {
                 self.save().await?;
-                if self.state.phase == Phase::Following
-                    && state::is_to_finish(&mut self.caller).await?
-                {
+                if self.state.phase == Phase::Following && wish.was_seen(&mut self.caller).await? {
                     return Ok(());
                 }
             }
