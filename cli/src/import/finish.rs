@@ -8,7 +8,7 @@ use super::journal::Journal;
 use super::marks::{OWN, StreamId};
 use super::primaries::Info;
 use super::state::{self, Phase, State};
-use super::{ImportArgs, expiry, scan};
+use super::{ImportArgs, events, expiry, scan};
 use crate::client::Connection;
 use crate::cluster::ClusterArgs;
 use crate::evictions::{Evicted, Reading};
@@ -211,13 +211,19 @@ async fn pause(follower: &Follower, paused: &mut Vec<Connection>) -> anyhow::Res
         (Err(_), Follower::Copier(_)) => {}
         (Err(error), Follower::Replica(_)) => return Err(error),
     }
-    info
+    let info = info?;
+    ensure!(info.field("role") != "slave", "it has just become a replica");
+    Ok(info)
 }
 
 async fn catch_up(follower: &mut Follower, info: &Info, begun: Instant) -> anyhow::Result<bool> {
     let live = match follower {
         Follower::Replica(live) => live,
-        Follower::Copier(copier) => return copier.catch_up().await,
+        Follower::Copier(copier) => {
+            // What has changed while they were off is not known, so the import cannot go on.
+            events::check(&mut copier.source.connect().await?).await?;
+            return copier.catch_up().await;
+        }
     };
     let end =
         info.field("master_repl_offset").parse().context("the length of the source's stream")?;

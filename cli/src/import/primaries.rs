@@ -110,16 +110,27 @@ impl Source {
         Ok(server)
     }
 
-    /// Who takes the writes now.
+    /// Who takes the writes now. Never a replica: its stream does not begin with a database, and its pause holds nobody up.
     pub(super) async fn primary(&self) -> anyhow::Result<Uri> {
+        /// Each failover may leave the former primary one step further away.
+        const STEPS_MAX: usize = 16;
+        let mut server = Self::alone(self.named_primary().await?, self.tls.clone());
+        for _ in 0..STEPS_MAX {
+            let info = server.info().await?;
+            let Ok(port) = info.field("master_port").parse() else { return Ok(server.uri) };
+            ensure!(
+                port != 0,
+                "a FAILOVER of {} has chosen this import as successor: FAILOVER ABORT there, and name one with TO",
+                server.name()
+            );
+            (server.uri.host, server.uri.port) = (info.field("master_host").to_owned(), port);
+        }
+        Err(anyhow!("the primary of {} is not found: all are replicas", self.name()))
+    }
+
+    async fn named_primary(&self) -> anyhow::Result<Uri> {
         if self.slots.is_empty() {
-            let info = self.info().await?;
-            let Ok(port) = info.field("master_port").parse() else { return Ok(self.uri.clone()) };
-            return Ok(Uri {
-                host: info.field("master_host").to_owned(),
-                port,
-                ..self.uri.clone()
-            });
+            return Ok(self.uri.clone());
         }
         for node in &self.nodes {
             let asked = tokio::time::timeout(ANSWER_TIMEOUT, self.primaries_known_to(node));
@@ -174,4 +185,32 @@ fn parse_range(range: &Value, asked: &Uri) -> Option<(RangeInclusive<u16>, Vec<U
     };
     let [first, last, nodes @ ..] = range.as_array()? else { return None };
     Some((number(first)?..=number(last)?, nodes.iter().map(address).collect::<Option<_>>()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::io::AsyncWriteExt as _;
+
+    /// Answers INFO once.
+    async fn server(info: String) -> Uri {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let uri = Uri::parse(&format!("redis://{}", listener.local_addr().unwrap())).unwrap();
+        tokio::spawn(async move {
+            let mut stream = listener.accept().await.unwrap().0;
+            stream.write_all(format!("${}\r\n{info}\r\n", info.len()).as_bytes()).await.unwrap();
+            tokio::io::copy(&mut stream, &mut tokio::io::sink()).await
+        });
+        uri
+    }
+
+    #[tokio::test]
+    async fn the_primary_is_found_at_the_end_of_a_chain_of_replicas() {
+        let replica_of = |port| server(format!("master_host:127.0.0.1\r\nmaster_port:{port}\r\n"));
+        let primary = server("role:master\r\n".to_owned()).await.port;
+        let first = replica_of(replica_of(primary).await.port).await;
+        assert_eq!(Source::alone(first, None).primary().await.unwrap().port, primary);
+        let stuck = Source::alone(replica_of(0).await, None).primary().await;
+        assert!(stuck.is_err_and(|error| error.to_string().contains("FAILOVER ABORT")));
+    }
 }
