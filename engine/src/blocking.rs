@@ -11,6 +11,10 @@ use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::WorkerId;
 use holdfast_proto::slot::Slot;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Bound;
+
+/// Below this level a swap or flush copies the names of all keys that it concerns twice, which nothing counts.
+const REPLACED_LEVEL: u16 = 31;
 
 /// Which type of key can end a wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -132,8 +136,8 @@ pub(crate) struct Waiters {
     ready: VecDeque<(u16, Box<[u8]>)>,
     /// The same, to be looked up.
     is_ready: BTreeSet<(u16, Box<[u8]>)>,
-    /// Databases that the current record has swapped, from level 31 on.
-    swapped: BTreeSet<u16>,
+    /// Databases that the current record has swapped or flushed, from [`REPLACED_LEVEL`] on.
+    replaced: BTreeSet<u16>,
     resumed: Option<u64>,
     /// Those that the current record runs again because their time has come, in the order in which they blocked.
     looking: Vec<u64>,
@@ -248,7 +252,7 @@ impl Waiters {
         if self.waiters.is_empty() {
             self.ready.clear();
             self.is_ready.clear();
-            self.swapped.clear();
+            self.replaced.clear();
         }
         Some(waiter)
     }
@@ -351,34 +355,43 @@ impl Waiters {
     }
 
     /// As [`Waiters::key_removed`] for every key of a database.
-    pub(crate) fn database_flushed(&mut self, db: u16) {
-        self.keys_changed(|of, of_key| of == db && of_key.group_readers > 0);
+    pub(crate) fn database_flushed(&mut self, db: u16, level: u16) {
+        if level < REPLACED_LEVEL {
+            self.keys_changed(|of, of_key| of == db && of_key.group_readers > 0);
+        } else if !self.is_empty() {
+            self.replaced.insert(db);
+        }
     }
 
-    /// SWAPDB. Below level 31 every key of the two that somebody waits for is looked at again, and its name is copied twice for that.
+    /// Every key of two databases that somebody waits for is looked at again: SWAPDB.
     pub(crate) fn databases_changed(&mut self, dbs: [u16; 2], level: u16) {
-        if level < 31 {
+        if level < REPLACED_LEVEL {
             self.keys_changed(|db, _| dbs.contains(&db));
         } else if !self.is_empty() {
-            self.swapped.extend(dbs);
+            self.replaced.extend(dbs);
         }
     }
 
-    /// At the end of a record: notes those keys of swapped databases that may end a wait, by what each key is now.
-    pub(crate) fn note_swapped(&mut self, kind_of: impl Fn(u16, &[u8]) -> Option<BlockKind>) {
-        if self.swapped.is_empty() {
-            return;
-        }
-        let swapped = std::mem::take(&mut self.swapped);
-        for (place, of_key) in self.by_key.iter().filter(|(place, _)| swapped.contains(&place.0)) {
+    /// The databases that the current record has swapped or flushed.
+    pub(crate) fn take_replaced(&mut self) -> BTreeSet<u16> {
+        std::mem::take(&mut self.replaced)
+    }
+
+    /// The next key of such a database, `after` this one, that may end a wait by what it is now.
+    pub(crate) fn next_to_look_at(
+        &self,
+        db: u16,
+        after: Option<(u16, Box<[u8]>)>,
+        kind_of: impl Fn(&[u8]) -> Option<BlockKind>,
+    ) -> Option<(u16, Box<[u8]>)> {
+        let from = after.map_or(Bound::Included((db, Box::default())), Bound::Excluded);
+        let keys = self.by_key.range((from, Bound::Unbounded));
+        let found = keys.take_while(|(place, _)| place.0 == db).find(|(place, of_key)| {
             let is_wanted =
                 |kind| of_key.orders.iter().any(|it| self.waiters[it].request.kind == kind);
-            if (of_key.group_readers > 0 || kind_of(place.0, &place.1).is_some_and(is_wanted))
-                && self.is_ready.insert(place.clone())
-            {
-                self.ready.push_back(place.clone());
-            }
-        }
+            of_key.group_readers > 0 || kind_of(&place.1).is_some_and(is_wanted)
+        });
+        found.map(|(place, _)| place.clone())
     }
 
     fn keys_changed(&mut self, has_changed: impl Fn(u16, &OfKey) -> bool) {

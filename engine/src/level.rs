@@ -74,7 +74,7 @@
 //! | 29 | a script or library compiles to at most 65,536 parts (instructions, upvalues, constants, functions), and one more for each byte |
 //! | 30 | a change of a key counts in two of the counters that `WATCH` compares; scripts pay for each place that a command looks up in a packed value |
 //! | 30 | what compiling holds, with locals and words, is bounded by `script-memory-max`; for `loadstring` by a quarter of what the script may hold |
-//! | 31 | a transaction that begins with `SET … IFEQ` of a mark of an import is executed only if that holds; `SWAPDB` has only those keys looked at that can end a wait, at the end of its record |
+//! | 31 | a transaction that begins with `SET … IFEQ` of a mark of an import is executed only if that holds; after `SWAPDB` or a flush, the keys that can end a wait are looked at one by one, before others |
 //!
 //! What gave a state that a checkpoint refused or did not keep, or held a process for minutes, may be mended for all levels:
 //! replicas did not stay equal there with any build. So was what a script paid for the errors that its interpreter had kept,

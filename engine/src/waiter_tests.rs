@@ -373,15 +373,21 @@ fn a_flush_does_not_copy_the_keys_that_are_waited_for() {
 }
 
 #[test]
-fn a_swap_copies_only_the_keys_that_end_a_wait() {
-    let mut client = Client::new();
-    let keys: String = (0..20_000).map(|number| format!(" k{number}")).collect();
-    client.exec(&[], &["SELECT 1", "SET k1 x", "ZADD k2 1 x"]);
-    assert_eq!(client.all(&format!("BLPOP{keys} 0")), blocked(2));
+fn a_swap_or_flush_does_not_gather_the_names_that_are_waited_for() {
+    let (mut client, long) = (Client::new(), "n".repeat(3_000));
+    client.exec(&[], &["SELECT 1", "SET text x", "ZADD sorted 1 x"]);
+    assert_eq!(client.all("BLPOP list sorted text 0"), blocked(2));
+    for key in (0..1_000).map(|number| format!("{number}{long}")) {
+        client.exec(&[], &["SELECT 1", &format!("XADD {key} 1 f v")]);
+        client.all(&format!("XREAD BLOCK 0 STREAMS {key} 9"));
+    }
     let peak = heap::peak_of(|| assert_eq!(client.all("SWAPDB 0 1").len(), 1));
-    assert!(peak < 700_000, "{peak}");
-    client.exec(&[], &["SELECT 1", "RPUSH k3 x"]);
-    assert_eq!(client.all("SWAPDB 0 1")[1], reply(2, "*2\r\n$2\r\nk3\r\n$1\r\nx\r\n"));
+    assert!(peak < 2 << 20, "{peak}");
+    client.exec(&[], &["SELECT 1", "RPUSH list x"]);
+    assert_eq!(client.all("SWAPDB 0 1")[1], reply(2, "*2\r\n$4\r\nlist\r\n$1\r\nx\r\n"));
+    client.run("XGROUP CREATE s g $ MKSTREAM");
+    client.all("XREADGROUP GROUP g c BLOCK 0 STREAMS s >");
+    assert_eq!(client.all("FLUSHDB").len(), 2);
 }
 
 #[test]

@@ -152,11 +152,9 @@ impl Engine {
         let is_bounded = self.space.level >= 23 && !bugs::active(Bug::WaitersClaimAll);
         let claims_left = is_bounded.then_some(CLAIMED_BYTES_MAX);
         let turn = &mut Turn { seed, index, replied: 0, claims_left, looks: 0 };
-        let dbs = &self.space.dbs;
-        self.space.waiters.note_swapped(|db, key| {
-            let keys = dbs[usize::from(db)].slot(Slot::of_key(key).index())?;
-            kind_of(keys.entries.get(key)?.value())
-        });
+        for db in self.space.waiters.take_replaced() {
+            self.serve_database(db, turn, position, out);
+        }
         if let Some(order) = self.space.waiters.take_resumed() {
             self.serve_by_any_key(order, turn, position, out);
         }
@@ -174,19 +172,46 @@ impl Engine {
             let mut in_vain = BTreeSet::new();
             for _ in 0..together {
                 let Some(place) = self.space.waiters.take_ready() else { return };
-                let (mut kind, mut looked_at) = (None, None);
-                for order in self.space.waiters.waiting_for(&place) {
-                    // Only a waiter that has run can have changed it.
-                    if looked_at.replace(*position) != Some(*position) {
-                        kind = self.kind_of(&place);
-                    }
-                    if !in_vain.contains(&order)
-                        && self.serve(order, kind, turn, position, out)
-                        && self.space.level >= 4
-                    {
-                        in_vain.insert(order);
-                    }
-                }
+                self.serve_key(&place, &mut in_vain, turn, position, out);
+            }
+        }
+    }
+
+    /// One key at a time: the names of all may take as much as the data.
+    fn serve_database(&mut self, db: u16, turn: &mut Turn, position: &mut u32, out: &mut Outcomes) {
+        let (mut last, mut in_vain) = (None, BTreeSet::new());
+        loop {
+            let data = &self.space.dbs[usize::from(db)];
+            let next = self.space.waiters.next_to_look_at(db, last, |key| {
+                kind_of(data.slot(Slot::of_key(key).index())?.entries.get(key)?.value())
+            });
+            let Some(place) = next else { return };
+            self.serve_key(&place, &mut in_vain, turn, position, out);
+            last = Some(place);
+        }
+    }
+
+    /// Runs those that wait for a key, but for those that were run `in_vain`.
+    #[inline]
+    fn serve_key(
+        &mut self,
+        place: &(u16, Box<[u8]>),
+        in_vain: &mut BTreeSet<u64>,
+        turn: &mut Turn,
+        position: &mut u32,
+        out: &mut Outcomes,
+    ) {
+        let (mut kind, mut looked_at) = (None, None);
+        for order in self.space.waiters.waiting_for(place) {
+            // Only a waiter that has run can have changed it.
+            if looked_at.replace(*position) != Some(*position) {
+                kind = self.kind_of(place);
+            }
+            if !in_vain.contains(&order)
+                && self.serve(order, kind, turn, position, out)
+                && self.space.level >= 4
+            {
+                in_vain.insert(order);
             }
         }
     }

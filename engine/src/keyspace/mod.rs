@@ -481,7 +481,7 @@ impl Keyspace {
         if let Some(checkpoint) = &mut self.checkpoint {
             checkpoint.settle(&self.dbs);
         }
-        self.waiters.database_flushed(db);
+        self.waiters.database_flushed(db, self.level);
         let data = std::mem::take(&mut self.dbs[usize::from(db)]);
         let data = match &mut self.checkpoint {
             Some(checkpoint) => checkpoint.detach(db, data),
