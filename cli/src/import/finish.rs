@@ -220,8 +220,9 @@ async fn catch_up(follower: &mut Follower, info: &Info, begun: Instant) -> anyho
     let live = match follower {
         Follower::Replica(live) => live,
         Follower::Copier(copier) => {
+            let Ok(mut server) = copier.source.connect().await else { return Ok(false) };
             // What has changed while they were off is not known, so the import cannot go on.
-            events::check(&mut copier.source.connect().await?).await?;
+            events::check(&mut server).await?;
             return copier.catch_up().await;
         }
     };
