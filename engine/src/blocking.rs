@@ -384,7 +384,7 @@ impl Waiters {
         after: Option<(u16, Box<[u8]>)>,
         kind_of: impl Fn(&[u8]) -> Option<BlockKind>,
     ) -> Option<(u16, Box<[u8]>)> {
-        let from = after.map_or(Bound::Included((db, Box::default())), Bound::Excluded);
+        let from = after.map_or_else(|| Bound::Included((db, Box::default())), Bound::Excluded);
         let keys = self.by_key.range((from, Bound::Unbounded));
         let found = keys.take_while(|(place, _)| place.0 == db).find(|(place, of_key)| {
             let is_wanted =
