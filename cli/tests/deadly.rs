@@ -318,6 +318,27 @@ async fn a_backlog_of_slow_writes_goes_with_its_client_and_is_executed_once_for_
     }
 }
 
+/// As the kernel does for memory, or an operator who finds the primary stuck.
+#[tokio::test]
+async fn the_backlog_of_a_primary_that_is_killed_is_put_off_when_it_is_back() {
+    const LEFT: i64 = 600;
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start_after_boot(folder.path(), &options(1, 3), "0").await.unwrap();
+    fill(&cluster).await;
+    make_deadly(&cluster, "slow");
+    let primary = cluster.node_name(cluster.primary(1).await.unwrap()).await.unwrap();
+    let mut leaves = cluster.connect().await.unwrap();
+    (0..LEFT).for_each(|_| leaves.push(&["RPUSH", "left", "deadly-slow"]));
+    leaves.flush().await.unwrap();
+    // Its writes are to be in the log when it leaves, and no reply tells of that.
+    tokio::time::sleep(Duration::from_millis(500)).await;
+    drop(leaves);
+    cluster.signal(&primary, Signal::KILL).unwrap();
+    let executed = ask(&cluster, &["LLEN", "left"]).await;
+    assert!(matches!(executed, Value::Integer(0..100)), "{executed:?}");
+    cluster.wait_healthy(SERVES_WITHIN).await.unwrap();
+}
+
 /// A client can end primaries itself, so the next one must be able to put off what the last has left.
 #[tokio::test]
 async fn what_is_behind_a_deadly_record_is_put_off_if_it_is_slow() {

@@ -6,7 +6,8 @@
 //! them, and a later one answers nothing before it has come to the decision.
 //!
 //! A leader that has set a deadly record aside knows the same of all that is behind it, and may put that off before it serves:
-//! a client could otherwise end primaries itself, and leave them any amount of work.
+//! a client could otherwise end primaries itself, and leave them any amount of work. So may a leader whose predecessor has
+//! ended in another way, once that one is back and has said how far it had come.
 //!
 //! A replica that has executed them has to begin again (`executor/aside.rs`). So the others do not go far beyond what
 //! the primary has applied (`executor/backlog.rs`), and it decides only if all say that they are behind it.
@@ -84,10 +85,10 @@ impl Backlog {
         (1..index.0).contains(&self.leader_settled.load(Ordering::Relaxed))
     }
 
-    /// No decision about an earlier entry may be pending. Followers wait from there on as for a primary.
-    pub(crate) fn inherit(&self, term: Term, first: LogIndex) {
+    /// Followers wait from `open` on as for a primary. No decision about an entry before that one may be pending.
+    pub(crate) fn inherit(&self, term: Term, first: LogIndex, open: LogIndex) {
         *lock(&self.inherited) = Some((term, first));
-        self.settle(LogIndex(first.0 - 1));
+        self.settle(LogIndex(open.0 - 1));
     }
 
     /// From which entry on the leader of this term may put off what former ones have written.

@@ -11,7 +11,7 @@
 //! Where another replica has applied it, the record is harmless there: then that one is to lead, also if it stands
 //! still before a later entry.
 
-use crate::mark::{Mark, Place};
+use crate::mark::{Mark, Place, UNKNOWN};
 use crate::shard_shared::{ShardShared, Standstill};
 use holdfast_consensus::PeerProgress;
 use holdfast_proto::ids::{LogIndex, RaftId, Term};
@@ -42,6 +42,8 @@ pub(crate) struct Heard {
     pub(crate) reached: LogIndex,
     /// The record of that entry at which it is now, or [`Place::ALL`].
     pub(crate) record: u32,
+    /// It has never come through that entry, so it has answered nothing of it.
+    pub(crate) unfinished: bool,
     /// The last terms in which it led.
     pub(crate) led: Vec<Term>,
     /// Its executor does not go on either.
@@ -58,7 +60,13 @@ impl Heard {
         let record = message.at_record.wrapping_sub(1);
         let (reached, stands_still) = (LogIndex(message.reached), message.stands_still);
         let stands_before = (message.stands_before > 0).then_some(LogIndex(message.stands_before));
-        Self { reached, record, led, stands_still, stands_before, trails: message.trails }
+        let (unfinished, trails) = (message.unfinished, message.trails);
+        Self { reached, record, unfinished, led, stands_still, stands_before, trails }
+    }
+
+    /// The first entry that it has never come through.
+    pub(crate) fn first_unanswered(&self) -> LogIndex {
+        LogIndex(self.reached.0.saturating_add((!self.unfinished).into()))
     }
 
     /// Whether it would not stop at this entry or before it, as a leader.
@@ -72,6 +80,7 @@ impl Heard {
         message.reached = self.reached.0.max(1);
         message.at_record = self.record.wrapping_add(1);
         message.led = self.led.into_iter().map(|term| term.0).collect();
+        message.unfinished = self.unfinished;
         message.trails = self.trails;
         message.stands_still = self.stands_still;
         message.stands_before = self.stands_before.map_or(0, |index| index.0);
@@ -86,9 +95,12 @@ impl From<&ShardShared> for Heard {
         let reached = shared.reached();
         let busy = shared.mark.get().and_then(Mark::busy).filter(|place| place.index == reached);
         let record = busy.map_or(Place::ALL, |place| place.record);
+        let unfinished =
+            busy.is_some() && shared.mark.get().is_some_and(|mark| mark.reached() < reached.0);
         Self {
             reached,
             record,
+            unfinished,
             led,
             stands_still: standstill.is_some(),
             stands_before,
@@ -197,6 +209,17 @@ impl Impasse {
         })
     }
 
+    /// From which entry on no client can have been answered, if all who have led since then were heard.
+    /// `terms`: those of the log from an entry on.
+    pub(crate) fn first_unanswered(
+        &self,
+        terms: impl FnOnce(LogIndex) -> Option<BTreeSet<Term>>,
+    ) -> Option<LogIndex> {
+        let first = self.heard.values().map(Heard::first_unanswered).max()?;
+        let is_heard = |term: &Term| self.heard.values().any(|heard| heard.led.contains(term));
+        (first.0 != UNKNOWN && terms(first)?.iter().all(is_heard)).then_some(first)
+    }
+
     /// Whether the decision about this entry is an operator's: then what follows it may have been answered.
     pub(crate) fn is_ordered(&self, index: LogIndex) -> bool {
         self.ordered == Some(index)
@@ -284,6 +307,7 @@ mod tests {
         Heard {
             reached: LogIndex(reached),
             record: Place::ALL,
+            unfinished: false,
             led,
             stands_still: reached < PLACE.index.0,
             stands_before: None,
@@ -471,6 +495,22 @@ mod tests {
         };
         assert!(is_before(6, Place::ALL) && is_before(7, 0) && is_before(7, 1));
         assert!(!is_before(7, 2) && !is_before(7, Place::ALL) && !is_before(8, 0));
+    }
+
+    #[test]
+    fn what_is_unanswered_is_known_when_all_who_have_led_were_heard() {
+        let first = |former_primary: Heard| {
+            let mut message = v1::RaftMessage::default();
+            former_primary.tell(&mut message);
+            let mut impasse = heard(&[]);
+            impasse.hear(Term(3), RaftId(2), Heard::of(&message));
+            impasse.first_unanswered(|_| Some(BTreeSet::from([Term(2)]))).map(|first| first.0)
+        };
+        assert_eq!(first(said(4, &[2])), Some(7), "the leader has come further");
+        assert_eq!(first(said(8, &[1, 2])), Some(9));
+        assert_eq!(first(Heard { unfinished: true, ..said(8, &[2]) }), Some(8));
+        assert_eq!(first(said(8, &[1])), None, "the third one has led");
+        assert_eq!(first(said(UNKNOWN, &[2])), None);
     }
 
     #[test]

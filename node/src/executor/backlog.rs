@@ -185,7 +185,7 @@ impl Executor {
 
     pub(super) fn ask_to_put_off(&mut self, place: Place) {
         let term = self.shared.term();
-        if !self.shared.is_serving() && self.shared.backlog.inherited(term).is_none() {
+        if !self.shared.is_serving() && !self.shared.is_leader() {
             return;
         }
         self.shared.backlog.ask(place, term);

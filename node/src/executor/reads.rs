@@ -16,11 +16,11 @@ use holdfast_platform::{clock, faults};
 use holdfast_proto::bugs;
 use holdfast_proto::frame::push::{SlowClient, push_slow};
 use holdfast_proto::frame::{AnswerStatus, ReadHeader, ReadOp, flags};
-use holdfast_proto::ids::{LogIndex, WorkerId};
+use holdfast_proto::ids::{LogIndex, Term, WorkerId};
 use holdfast_proto::resp::encode;
 use holdfast_proto::snapshot_read::{Question, Step};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{Ordering, fence};
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
@@ -45,6 +45,8 @@ pub(super) const ROOM_PERIOD: Duration = Duration::from_millis(2);
 #[derive(Default)]
 pub(crate) struct Reads {
     next_token: u64,
+    /// In which those came that are parked.
+    term: Term,
     /// For the answer of a round, by token (ascending).
     rounds: VecDeque<(u64, Vec<Parked>)>,
     /// Who only wants to know the index of a round, by token.
@@ -147,6 +149,7 @@ impl Executor {
             }
             return;
         }
+        self.refuse_parked_if_deposed();
         self.shared.reads_came.store(true, Ordering::Relaxed);
         self.shared.counters.reads.fetch_add(batch.items.len() as u64, Ordering::Relaxed);
         let has_lease = self.shared.lease_holds(clock::monotonic());
@@ -257,6 +260,9 @@ impl Executor {
         if self.reads.waiting.is_empty() {
             return;
         }
+        // As in `ShardShared::may_answer`.
+        fence(Ordering::SeqCst);
+        self.refuse_parked_if_deposed();
         let wall_ms = self.shared.now_ms().max(self.engine.time_ms());
         let yield_at = clock::instant() + LONG_READ;
         for (condition, parked) in std::mem::take(&mut self.reads.waiting) {
@@ -287,6 +293,14 @@ impl Executor {
         }
         self.ask_for_slow_clients();
         self.hand_on_long_answers();
+    }
+
+    /// The news of that may still be in the mailbox, and the next leader may put off what was applied here since.
+    fn refuse_parked_if_deposed(&mut self) {
+        let term = self.shared.term();
+        if std::mem::replace(&mut self.reads.term, term) != term || !self.shared.is_leader() {
+            self.refuse_parked();
+        }
     }
 
     fn park(&mut self, condition: Condition, parked: Parked) {

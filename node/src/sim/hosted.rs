@@ -27,7 +27,7 @@ pub(super) struct Hosted {
 /// An executor with a backlog. Here no time passes while one works, and none can wait: it gets no turn instead.
 #[derive(Clone, Copy)]
 pub(super) enum Slow {
-    /// Until then. If it serves, it asks to put off the command that `choice` picks of the next ones.
+    /// Until then. If it leads, it asks to put off the command that `choice` picks of the next ones.
     Until {
         end: Instant,
         choice: usize,
@@ -39,6 +39,9 @@ pub(super) enum Slow {
 
 /// While an executor is slow it looks this often whether that is over.
 pub(super) const SLOW_LOOK: Duration = Duration::from_millis(2);
+
+/// So long before the end of its slowness a leader asks that does not serve yet.
+const LATE_ASK: Duration = Duration::from_millis(20);
 
 /// Why a process has ended.
 const DEADLY: &str = "a deadly record";
@@ -56,12 +59,15 @@ impl Hosted {
             }
             Some(Slow::Asked(term)) if self.executor.awaits_decision(term) => return true,
             Some(Slow::Until { end, choice }) if clock::instant() < end => {
-                if !self.shared.is_serving() {
+                let serves = self.shared.is_serving();
+                // A new leader hears the others first.
+                let is_early = clock::instant() + LATE_ASK < end;
+                if !serves && (is_early || !self.shared.is_leader()) {
                     return true;
                 }
                 let commands = commands_in(&self.held);
                 let Some(first) = commands.get(choice % commands.len().max(1)) else {
-                    return false;
+                    return !serves;
                 };
                 self.shared.backlog.ask(*first, self.shared.term());
                 self.slow = Some(Slow::Asked(self.shared.term()));

@@ -26,10 +26,13 @@ pub(super) struct Aftermath {
     decision: LogIndex,
     until: Duration,
     last: LogIndex,
+    /// The last decision of any kind.
+    any_decision: LogIndex,
 }
 
 impl Aftermath {
     fn decide(&mut self, now: Duration, place: Place, at: LogIndex) {
+        self.any_decision = at;
         if place.backlog_from().is_none() && !bugs::active(Bug::PrimaryForEachRecord) {
             (self.decision, self.until) = (at, now + AFTERMATH);
         }
@@ -258,7 +261,7 @@ impl Group {
                     && !self.impasse.is_ordered(index)
                     && shared.mark.get().is_some_and(|mark| !mark.has_decision_from(index))
                 {
-                    shared.backlog.inherit(self.term, index);
+                    shared.backlog.inherit(self.term, index, index);
                 }
                 tracing::warn!(%shard, %index, record, ?proposed, "a record is set aside");
             }
@@ -270,8 +273,34 @@ impl Group {
         }
     }
 
+    /// The executor of a leader that does not serve yet has found a backlog: has the others wait where nothing can have
+    /// been answered. If they are ahead, it overtakes them and asks again.
+    fn inherit_backlog(&mut self) {
+        let shared = &self.handle.shared;
+        let knows_all_decisions = self.given_to_executor >= self.replica.own_entry();
+        if self.serves
+            || !knows_all_decisions
+            || !shared.backlog.is_asked()
+            || shared.backlog.inherited(self.term).is_some()
+        {
+            return;
+        }
+        let own = Heard::from(&**shared);
+        // No more is settled than this leader has come through: the next one need not hear who is further.
+        let open = own.first_unanswered();
+        self.impasse.hear(self.term, shared.raft_id, own);
+        let first = self.impasse.first_unanswered(|first| self.replica.terms_since(first));
+        if let Some(first) = first.filter(|first| *first <= self.replica.own_entry())
+            && self.aftermath.any_decision < open
+        {
+            tracing::info!(shard = %shared.shard, %first, "a former primary has left a backlog");
+            shared.backlog.inherit(self.term, first, open);
+        }
+    }
+
     /// Proposes to put off what the executor does not want to go on with, if that is safe ([`crate::backlog`]).
     pub(super) fn look_at_backlog(&mut self, now: Duration, shell: &Shell) {
+        self.inherit_backlog();
         let shared = &self.handle.shared;
         shared.backlog.answer(|first, term| {
             let level = shell.level.max(shared.level());
