@@ -12,9 +12,14 @@ use holdfast_proto::ids::WorkerId;
 use holdfast_proto::slot::Slot;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
+use std::sync::Arc;
 
 /// Below this level a swap or flush copies the names of all keys that it concerns twice, which nothing counts.
 const REPLACED_LEVEL: u16 = 31;
+
+/// A database, and the name of a key in it. Names are shared: those that are waited for may take as much as the data,
+/// and one record can change them all.
+pub(crate) type WaitedKey = (u16, Arc<[u8]>);
 
 /// Which type of key can end a wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,7 +35,7 @@ pub(crate) enum BlockKind {
 /// What a handler asks for when it cannot be served.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct BlockRequest {
-    pub(crate) keys: Vec<Box<[u8]>>,
+    pub(crate) keys: Vec<Arc<[u8]>>,
     /// Cluster time at which the wait ends; `None` waits for ever.
     pub(crate) deadline_ms: Option<u64>,
     pub(crate) kind: BlockKind,
@@ -91,7 +96,7 @@ pub(crate) struct Waiter {
 }
 
 impl Waiter {
-    /// It has the names of its keys three times.
+    /// It has the names of its keys twice, and a checkpoint or a move holds them once more.
     pub(crate) fn memory(&self) -> usize {
         let of_key = |len| len + size_of::<OfKey>();
         self.counted() + self.request.keys.iter().map(|key| of_key(key.len())).sum::<usize>()
@@ -125,7 +130,7 @@ pub(crate) struct Waiters {
     /// By the order in which they blocked.
     waiters: BTreeMap<u64, Waiter>,
     by_name: BTreeMap<WaiterName, u64>,
-    by_key: BTreeMap<(u16, Box<[u8]>), OfKey>,
+    by_key: BTreeMap<WaitedKey, OfKey>,
     deadlines: BTreeSet<(u64, u64)>,
     next_order: u64,
     /// Approximate bytes.
@@ -133,9 +138,9 @@ pub(crate) struct Waiters {
     /// The sum of [`Waiter::long_bytes`].
     long_bytes: usize,
     /// Keys that changed during the current record and that somebody waits for, without repeats.
-    ready: VecDeque<(u16, Box<[u8]>)>,
+    ready: VecDeque<WaitedKey>,
     /// The same, to be looked up.
-    is_ready: BTreeSet<(u16, Box<[u8]>)>,
+    is_ready: BTreeSet<WaitedKey>,
     /// Databases that the current record has swapped or flushed, from [`REPLACED_LEVEL`] on.
     replaced: BTreeSet<u16>,
     resumed: Option<u64>,
@@ -340,15 +345,16 @@ impl Waiters {
 
     /// Notes that a key changed.
     pub(crate) fn key_changed(&mut self, db: u16, key: &[u8]) {
-        let place = (db, Box::from(key));
-        if self.by_key.contains_key(&place) && self.is_ready.insert(place.clone()) {
-            self.ready.push_back(place);
+        if let Some((place, _)) = self.by_key.get_key_value(&(db, Arc::from(key)))
+            && self.is_ready.insert(place.clone())
+        {
+            self.ready.push_back(place.clone());
         }
     }
 
     /// Notes that a key is gone, which matters only to commands that end then.
     pub(crate) fn key_removed(&mut self, db: u16, key: &[u8]) {
-        let place = (db, Box::from(key));
+        let place = (db, Arc::from(key));
         if self.by_key.get(&place).is_some_and(|of_key| of_key.group_readers > 0) {
             self.key_changed(db, key);
         }
@@ -381,10 +387,10 @@ impl Waiters {
     pub(crate) fn next_to_look_at(
         &self,
         db: u16,
-        after: Option<(u16, Box<[u8]>)>,
+        after: Option<WaitedKey>,
         kind_of: impl Fn(&[u8]) -> Option<BlockKind>,
-    ) -> Option<(u16, Box<[u8]>)> {
-        let from = after.map_or_else(|| Bound::Included((db, Box::default())), Bound::Excluded);
+    ) -> Option<WaitedKey> {
+        let from = after.map_or_else(|| Bound::Included((db, Arc::default())), Bound::Excluded);
         let keys = self.by_key.range((from, Bound::Unbounded));
         let found = keys.take_while(|(place, _)| place.0 == db).find(|(place, of_key)| {
             let is_wanted =
@@ -409,7 +415,7 @@ impl Waiters {
         self.ready.len()
     }
 
-    pub(crate) fn take_ready(&mut self) -> Option<(u16, Box<[u8]>)> {
+    pub(crate) fn take_ready(&mut self) -> Option<WaitedKey> {
         self.ready.pop_front().inspect(|place| {
             self.is_ready.remove(place);
             if let Some(of_key) = self.by_key.get_mut(place) {
@@ -419,7 +425,7 @@ impl Waiters {
     }
 
     /// Who waits for a key, in order.
-    pub(crate) fn waiting_for(&self, place: &(u16, Box<[u8]>)) -> Vec<u64> {
+    pub(crate) fn waiting_for(&self, place: &WaitedKey) -> Vec<u64> {
         self.by_key.get(place).map(|it| it.orders.iter().copied().collect()).unwrap_or_default()
     }
 

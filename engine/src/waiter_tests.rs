@@ -373,6 +373,21 @@ fn a_flush_does_not_copy_the_keys_that_are_waited_for() {
 }
 
 #[test]
+fn names_that_are_waited_for_weigh_in_a_move_and_are_not_copied_when_their_keys_change() {
+    let (mut client, long) = (Client::new(), "n".repeat(3_000));
+    for number in 0..1_000 {
+        client.all(&format!("BLPOP {{a}}{number}{long} 0"));
+    }
+    let step = holdfast_proto::v1::MoveStep { last: 16_383, ..Default::default() };
+    assert!(client.engine.weigh(&step).unwrap().iter().any(|slot| slot.bytes > 6_000_000));
+    let waiters = &mut client.engine.space.waiters;
+    let peak = heap::peak_of(|| {
+        (0..1_000).for_each(|it| waiters.key_changed(0, format!("{{a}}{it}{long}").as_bytes()));
+    });
+    assert!(waiters.ready_count() == 1_000 && peak < 200_000, "{peak}");
+}
+
+#[test]
 fn a_swap_or_flush_does_not_gather_the_names_that_are_waited_for() {
     let (mut client, long) = (Client::new(), "n".repeat(3_000));
     client.exec(&[], &["SELECT 1", "SET text x", "ZADD sorted 1 x"]);

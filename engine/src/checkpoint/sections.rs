@@ -396,7 +396,8 @@ impl<'a> Section<'a> {
         };
         let deadline_ms = self.number()?.checked_sub(1);
         let look_again_ms = self.number()?.checked_sub(1);
-        let keys = (0..self.0.count(1)?).map(|_| self.bytes()).collect::<Result<_, LoadError>>()?;
+        let keys = (0..self.0.count(1)?).map(|_| self.bytes().map(Into::into));
+        let keys = keys.collect::<Result<_, LoadError>>()?;
         let request = BlockRequest { keys, deadline_ms, kind, look_again_ms, command: None };
         Ok(Waiter { name, db, resp3, tag, suspended, request, command: self.bytes()? })
     }

@@ -134,7 +134,7 @@ impl Ctx<'_> {
     /// Makes the command wait until one of `keys` changes, then it is run again. The handler
     /// returns without a reply.
     pub(crate) fn block_on(&mut self, keys: &[&[u8]], deadline_ms: Option<u64>, kind: BlockKind) {
-        let keys = keys.iter().map(|&key| Box::from(key)).collect();
+        let keys = keys.iter().map(|&key| key.into()).collect();
         self.blocked =
             Some(BlockRequest { keys, deadline_ms, kind, look_again_ms: None, command: None });
     }

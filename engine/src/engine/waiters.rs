@@ -1,7 +1,7 @@
 //! Blocked commands: how they are served, and how they end otherwise.
 
 use super::{Engine, Place};
-use crate::blocking::{BlockKind, BlockRequest, Waiter, WaiterName};
+use crate::blocking::{BlockKind, BlockRequest, WaitedKey, Waiter, WaiterName};
 use crate::entry::Entry;
 use crate::keyspace::Clock;
 use crate::outcome::Outcomes;
@@ -195,7 +195,7 @@ impl Engine {
     #[inline]
     fn serve_key(
         &mut self,
-        place: &(u16, Box<[u8]>),
+        place: &WaitedKey,
         in_vain: &mut BTreeSet<u64>,
         turn: &mut Turn,
         position: &mut u32,
@@ -236,7 +236,7 @@ impl Engine {
     }
 
     /// Which waits the key can end now.
-    fn kind_of(&mut self, (db, key): &(u16, Box<[u8]>)) -> Option<BlockKind> {
+    fn kind_of(&mut self, (db, key): &WaitedKey) -> Option<BlockKind> {
         let clock =
             Clock { now_ms: self.time_ms, applied_ms: self.time_ms, apply: true, script: false };
         kind_of(self.space.keys(*db, clock).peek(key)?)

@@ -16,7 +16,7 @@ use holdfast_proto::v1;
 const SAMPLES: usize = 8;
 
 impl Engine {
-    /// The weight of each slot of the step.
+    /// The weight of each slot of the step, with the commands that wait in it.
     pub fn weigh(&self, step: &v1::MoveStep) -> Result<Vec<v1::SlotWeight>, MoveError> {
         let selection = Selection::of(step)?;
         let mut weights = vec![v1::SlotWeight::default(); Move::of(step).slots().count()];
@@ -36,6 +36,10 @@ impl Engine {
                     weight.bytes += (bytes * size(entry) as u128 / sampled as u128) as u64;
                 }
             }
+        }
+        for waiter in self.space.waiters.iter().filter(|it| selection.slots.contains(it.name.slot))
+        {
+            weights[waiter.name.slot.index() - step.first as usize].bytes += waiter.memory() as u64;
         }
         Ok(weights)
     }
