@@ -267,8 +267,8 @@ async fn read_mark_if_string(target: &Target) -> anyhow::Result<Option<String>> 
     }
 }
 
-/// A live import would go on writing for a moment after the cluster is emptied.
-async fn refuse_if_importing(target: &Target) -> anyhow::Result<()> {
+/// A live import would go on writing for a moment after the cluster is emptied, and would not notice keys that are written over.
+pub(crate) async fn refuse_if_importing(target: &Target) -> anyhow::Result<()> {
     let (field, finished) = IMPORT_FINISHED;
     let phase = match target.call(&["HGET", IMPORT_MARK, field]).await {
         Err(error) if is_of_wrong_type(&error) => return Ok(()),
@@ -276,7 +276,7 @@ async fn refuse_if_importing(target: &Target) -> anyhow::Result<()> {
     };
     ensure!(
         phase.as_bytes().is_none_or(|phase| phase == finished.as_bytes()),
-        "an import from a running server has not finished (`holdfast import status`), and nothing was removed. To give it up, stop \
+        "an import from a running server has not finished (`holdfast import status`), and nothing was changed. To give it up, stop \
          its process, and then `DEL {IMPORT_MARK}`"
     );
     Ok(())

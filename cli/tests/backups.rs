@@ -724,8 +724,10 @@ async fn a_cluster_is_not_replaced_under_a_live_import() {
     let status = json(&cluster.folder, &["status"]).await;
     let [backup, id] = [&backup["id"], &status["cluster_id"]].map(|it| it.as_str().unwrap());
     call(&mut client, &["HSET", "holdfast:import", "phase", "following"]).await;
-    let error = refused(&cluster.folder, &["restore", "--replace", id, backup]).await;
-    assert!(error.contains("has not finished"), "{error}");
+    for how in [["--replace", id], ["--only", "*"]] {
+        let error = refused(&cluster.folder, &["restore", how[0], how[1], backup]).await;
+        assert!(error.contains("has not finished"), "{error}");
+    }
     assert_eq!(texts(&call(&mut client, &["DBSIZE"]).await), ["1"]);
     call(&mut client, &["HSET", "holdfast:import", "phase", "finished"]).await;
     json(&cluster.folder, &["restore", "--replace", id, backup]).await;

@@ -159,8 +159,7 @@ async fn check(source: &Source, state: Option<&State>, by_scan: bool) -> anyhow:
     }
     let Some(state) = state else { return Ok(()) };
     ensure!(state.phase != Phase::Finished, "this import is finished; `import finish` ends it");
-    let histories = [info.field("master_replid"), info.field("master_replid2")];
-    let succeeds = !state.history.is_empty() && histories.contains(&state.history.as_str());
+    let succeeds = !state.history.is_empty() && info.continues(&state.history);
     ensure!(
         state.source == source.name() || succeeds,
         "the cluster holds an import from {}; FLUSHALL removes it",

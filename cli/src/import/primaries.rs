@@ -7,6 +7,7 @@ use holdfast_proto::resp::reply::Value;
 use holdfast_proto::slot::{SLOT_COUNT, Slot};
 use std::ops::RangeInclusive;
 use std::path::Path;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 /// Then the next node is asked.
@@ -29,6 +30,24 @@ pub(super) struct Source {
     pub(super) slots: Vec<RangeInclusive<u16>>,
     /// All nodes of its cluster.
     nodes: Vec<Uri>,
+    /// Of one that is not of a cluster; the same for all clones.
+    successor: Arc<Mutex<Option<Successor>>>,
+}
+
+/// Who has taken the place of the server that was named.
+#[derive(Clone)]
+struct Successor {
+    uri: Uri,
+    run_id: String,
+    history: String,
+}
+
+/// Where replicas lead from one server on.
+struct Chain {
+    /// Of that first one.
+    run_id: String,
+    primary: Uri,
+    info: Info,
 }
 
 /// An answer to INFO.
@@ -46,6 +65,11 @@ impl Info {
     /// Empty if there is no such field.
     pub(super) fn field(&self, name: &str) -> &str {
         self.0.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).unwrap_or("")
+    }
+
+    /// Whether the server has this history of replication, or had it before its last promotion.
+    pub(super) fn continues(&self, history: &str) -> bool {
+        [self.field("master_replid"), self.field("master_replid2")].contains(&history)
     }
 
     /// Each database in use with one of its figures, such as `keys`.
@@ -73,7 +97,7 @@ pub(super) async fn discover(uri: &str, cacert: Option<&Path>) -> anyhow::Result
 impl Source {
     /// One that is not known to be of a cluster.
     pub(super) fn alone(uri: Uri, tls: Option<ClientTls>) -> Self {
-        Self { uri, tls, slots: Vec::new(), nodes: Vec::new() }
+        Self { uri, tls, slots: Vec::new(), nodes: Vec::new(), successor: Arc::default() }
     }
 
     /// Host and port.
@@ -112,26 +136,74 @@ impl Source {
 
     /// Who takes the writes now. Never a replica: its stream does not begin with a database, and its pause holds nobody up.
     pub(super) async fn primary(&self) -> anyhow::Result<Uri> {
+        if !self.slots.is_empty() {
+            return Ok(self.chain_from(self.named_primary().await?).await?.primary);
+        }
+        let successor = || self.successor.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = successor().clone();
+        let Chain { primary, info, .. } = match known {
+            Some(known) => self.chain_after_failover(&known).await?,
+            None => self.chain_from(self.uri.clone()).await?,
+        };
+        *successor() = (primary != self.uri).then(|| Successor {
+            uri: primary.clone(),
+            run_id: info.field("run_id").to_owned(),
+            history: info.field("master_replid").to_owned(),
+        });
+        Ok(primary)
+    }
+
+    /// A failover need not write a configuration, so a server that restarts may be a primary again, with old data.
+    async fn chain_after_failover(&self, known: &Successor) -> anyhow::Result<Chain> {
+        let ask = async |uri: &Uri| {
+            tokio::time::timeout(ANSWER_TIMEOUT, self.chain_from(uri.clone())).await?
+        };
+        let of_successor = match ask(&known.uri).await {
+            Ok(chain) if chain.run_id == known.run_id => return Ok(chain),
+            other => other,
+        };
+        // Before Redis 7 there is no such count, and a restart forgets the history.
+        let was_promoted = |info: &Info| match info.field("total_net_repl_input_bytes") {
+            "" => info.continues(&known.history),
+            bytes => bytes != "0",
+        };
+        let why_not = match ask(&self.uri).await {
+            Ok(chain) if chain.primary != self.uri || was_promoted(&chain.info) => return Ok(chain),
+            Ok(_) => "it has restarted as a primary, perhaps with old data; to import those, start the import again".to_owned(),
+            Err(error) => format!("{error:#}"),
+        };
+        of_successor.with_context(|| format!("{} ({why_not}) had a successor", self.name()))
+    }
+
+    async fn chain_from(&self, first: Uri) -> anyhow::Result<Chain> {
         /// Each failover may leave the former primary one step further away.
         const STEPS_MAX: usize = 16;
-        let mut server = Self::alone(self.named_primary().await?, self.tls.clone());
+        let mut server = Self::alone(first, self.tls.clone());
+        let mut info = server.info().await?;
+        let run_id = info.field("run_id").to_owned();
         for _ in 0..STEPS_MAX {
-            let info = server.info().await?;
-            let Ok(port) = info.field("master_port").parse() else { return Ok(server.uri) };
+            let Ok(port) = info.field("master_port").parse() else {
+                return Ok(Chain { run_id, primary: server.uri, info });
+            };
+            let replica = server.name();
             ensure!(
                 port != 0,
-                "a FAILOVER of {} has chosen this import as successor: FAILOVER ABORT there, and name one with TO",
-                server.name()
+                "a FAILOVER of {replica} has chosen this import as successor: FAILOVER ABORT there, and name one with TO"
             );
             (server.uri.host, server.uri.port) = (info.field("master_host").to_owned(), port);
+            let next = server.info().await?;
+            // The address is the replica's, and may mean another server here.
+            ensure!(
+                next.continues(info.field("master_replid")),
+                "{replica} is a replica of {}, but what answers there has other data",
+                server.name()
+            );
+            info = next;
         }
         Err(anyhow!("the primary of {} is not found: all are replicas", self.name()))
     }
 
     async fn named_primary(&self) -> anyhow::Result<Uri> {
-        if self.slots.is_empty() {
-            return Ok(self.uri.clone());
-        }
         for node in &self.nodes {
             let asked = tokio::time::timeout(ANSWER_TIMEOUT, self.primaries_known_to(node));
             if let Ok(Ok(primaries)) = asked.await {
@@ -161,10 +233,9 @@ impl Source {
             match primaries.iter_mut().find(|primary| primary.uri == uri) {
                 Some(primary) => primary.slots.push(slots),
                 None => primaries.push(Self {
-                    uri,
-                    tls: self.tls.clone(),
                     slots: vec![slots],
                     nodes: nodes.clone(),
+                    ..Self::alone(uri, self.tls.clone())
                 }),
             }
         }
@@ -192,25 +263,75 @@ mod tests {
     use super::*;
     use tokio::io::AsyncWriteExt as _;
 
-    /// Answers INFO once.
-    async fn server(info: String) -> Uri {
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let uri = Uri::parse(&format!("redis://{}", listener.local_addr().unwrap())).unwrap();
-        tokio::spawn(async move {
-            let mut stream = listener.accept().await.unwrap().0;
-            stream.write_all(format!("${}\r\n{info}\r\n", info.len()).as_bytes()).await.unwrap();
-            tokio::io::copy(&mut stream, &mut tokio::io::sink()).await
-        });
-        uri
+    /// Answers INFO with these fields; nothing while there are none.
+    struct Server {
+        uri: Uri,
+        fields: Arc<Mutex<String>>,
+    }
+
+    impl Server {
+        async fn start(first: &str) -> Self {
+            let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let uri = Uri::parse(&format!("redis://{}", listener.local_addr().unwrap())).unwrap();
+            let server = Self { uri, fields: Arc::new(Mutex::new(first.to_owned())) };
+            let fields = Arc::clone(&server.fields);
+            tokio::spawn(async move {
+                loop {
+                    let mut stream = listener.accept().await.unwrap().0;
+                    let info = fields.lock().unwrap().replace(' ', "\r\n");
+                    if !info.is_empty() {
+                        let answer = format!("${}\r\n{info}\r\n", info.len());
+                        stream.write_all(answer.as_bytes()).await.unwrap();
+                        drop(tokio::io::copy(&mut stream, &mut tokio::io::sink()).await);
+                    }
+                }
+            });
+            server
+        }
+
+        fn set(&self, fields: &str) {
+            fields.clone_into(&mut self.fields.lock().unwrap());
+        }
+
+        /// What a replica of it says.
+        fn followed(&self) -> String {
+            format!("run_id:1 master_replid:a master_host:127.0.0.1 master_port:{}", self.uri.port)
+        }
+    }
+
+    async fn assert_fails(source: &Source, with: &str) {
+        let error = source.primary().await.err().unwrap().to_string();
+        assert!(error.contains(with), "{error}");
     }
 
     #[tokio::test]
     async fn the_primary_is_found_at_the_end_of_a_chain_of_replicas() {
-        let replica_of = |port| server(format!("master_host:127.0.0.1\r\nmaster_port:{port}\r\n"));
-        let primary = server("role:master\r\n".to_owned()).await.port;
-        let first = replica_of(replica_of(primary).await.port).await;
-        assert_eq!(Source::alone(first, None).primary().await.unwrap().port, primary);
-        let stuck = Source::alone(replica_of(0).await, None).primary().await;
-        assert!(stuck.is_err_and(|error| error.to_string().contains("FAILOVER ABORT")));
+        let primary = Server::start("master_replid:b master_replid2:a").await;
+        let second = Server::start(&primary.followed()).await;
+        let first = Server::start(&second.followed()).await;
+        let source = || Source::alone(first.uri.clone(), None);
+        assert_eq!(source().primary().await.unwrap().port, primary.uri.port);
+        primary.set("master_replid:c master_replid2:0");
+        assert_fails(&source(), "has other data").await;
+        first.set("master_host:127.0.0.1 master_port:0");
+        assert_fails(&source(), "FAILOVER ABORT").await;
+    }
+
+    #[tokio::test]
+    async fn a_former_primary_is_followed_again_after_its_promotion_but_not_after_a_restart() {
+        let successor = Server::start("run_id:2 master_replid:a").await;
+        let named = Server::start(&successor.followed()).await;
+        let source = Source::alone(named.uri.clone(), None);
+        let found = async || source.clone().primary().await.unwrap().port;
+        assert_eq!(found().await, successor.uri.port);
+        named.set("master_replid:b master_replid2:a total_net_repl_input_bytes:0");
+        successor.set("");
+        assert_fails(&source, "has restarted").await;
+        successor.set("run_id:3 master_replid:c");
+        assert_eq!(found().await, successor.uri.port, "both have restarted");
+        named.set("master_replid:b master_replid2:a total_net_repl_input_bytes:9");
+        assert_eq!(found().await, successor.uri.port, "the named one is only detached");
+        successor.set("run_id:4 master_replid:d");
+        assert_eq!(found().await, named.uri.port);
     }
 }

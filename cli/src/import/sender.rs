@@ -131,7 +131,10 @@ impl Sender {
             let answer = if is_broken { None } else { connection.reply().await.ok() };
             is_broken = answer.is_none();
             let done = match answer {
-                Some(Value::Bulk(offset)) => std::str::from_utf8(&offset)?.parse()?,
+                Some(Value::Bulk(offset)) => offset_in(&offset).with_context(|| {
+                    let mark = self.stream.mark(transaction.slot);
+                    format!("somebody else has written the key {mark}, in which the import counts")
+                })?,
                 Some(Value::Null) => 0,
                 Some(Value::Error(text)) => {
                     *outcome = Outcome::of_error(&text).ok_or_else(|| {
@@ -200,6 +203,12 @@ impl Sender {
     }
 }
 
+/// What a mark holds, if it is spelt as it would be here: transactions compare it as a string.
+fn offset_in(mark: &[u8]) -> Option<u64> {
+    let offset: u64 = std::str::from_utf8(mark).ok()?.parse().ok()?;
+    (offset.to_string().as_bytes() == mark).then_some(offset)
+}
+
 /// Reads the answers to one transaction: `before` of them, then that of EXEC.
 async fn read_outcome(
     connection: &mut Connection,
@@ -265,6 +274,12 @@ mod tests {
         let sender = Sender::new(Arc::clone(&cluster.target), 0, StreamId(0));
         assert!(sender.send(vec![transaction]).await.is_err_and(|error| error.is::<Lost>()));
         cluster.assert_only_asked();
+    }
+
+    #[test]
+    fn a_mark_that_no_transaction_would_match_is_refused() {
+        let offsets = ["0", "70", "007", "+7", "x"].map(|mark| offset_in(mark.as_bytes()));
+        assert_eq!(offsets, [Some(0), Some(70), None, None, None]);
     }
 
     /// What an earlier process had sent is executed after the mark was read.

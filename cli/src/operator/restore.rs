@@ -165,6 +165,7 @@ struct Loaded {
 impl Filling<'_> {
     async fn run(&self, source: &Source, state: &State) -> anyhow::Result<Loaded> {
         if self.args.only.is_some() {
+            fill::refuse_if_importing(&self.target).await?;
             let load = self.load(source, state, None);
             let (loaded, evicted) =
                 fill::without_setbacks(self.cluster, &self.target, load).await?;
