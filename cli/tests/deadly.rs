@@ -321,6 +321,16 @@ async fn a_backlog_of_slow_writes_goes_with_its_client_and_is_executed_once_for_
 /// As the kernel does for memory, or an operator who finds the primary stuck.
 #[tokio::test]
 async fn the_backlog_of_a_primary_that_is_killed_is_put_off_when_it_is_back() {
+    kill_within_a_backlog(false).await;
+}
+
+/// Nobody has a checkpoint, and the primary tries the entry in which it was killed as a suspect.
+#[tokio::test]
+async fn so_is_a_backlog_that_all_replay() {
+    kill_within_a_backlog(true).await;
+}
+
+async fn kill_within_a_backlog(all: bool) {
     const LEFT: i64 = 600;
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start_after_boot(folder.path(), &options(1, 3), "0").await.unwrap();
@@ -333,7 +343,9 @@ async fn the_backlog_of_a_primary_that_is_killed_is_put_off_when_it_is_back() {
     // Its writes are to be in the log when it leaves, and no reply tells of that.
     tokio::time::sleep(Duration::from_millis(500)).await;
     drop(leaves);
-    cluster.signal(&primary, Signal::KILL).unwrap();
+    for node in cluster.names("node").iter().filter(|node| all || **node == primary) {
+        cluster.signal(node, Signal::KILL).unwrap();
+    }
     let executed = ask(&cluster, &["LLEN", "left"]).await;
     assert!(matches!(executed, Value::Integer(0..100)), "{executed:?}");
     cluster.wait_healthy(SERVES_WITHIN).await.unwrap();

@@ -309,6 +309,15 @@ impl Mark {
         self.set(HOW, Evidence::Alone as u64);
     }
 
+    /// If a suspect is being tried, that rests from now on until [`Mark::try_alone`].
+    pub(crate) fn interrupt_trial(&self) -> bool {
+        let is_tried = self.evidence() == Evidence::Alone;
+        if is_tried {
+            self.set(HOW, Evidence::Present as u64);
+        }
+        is_tried
+    }
+
     /// It did nothing.
     pub(crate) fn acquit(&self) {
         self.set(SUSPECT, 0);

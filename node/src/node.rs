@@ -221,7 +221,7 @@ impl Node {
             shards: Registry::default(),
             log: log.handle(),
             checkpoints: Box::new(crate::checkpoint_disk::Files),
-            trial: Mutex::default(),
+            trial: crate::lock::OneAtATime::default(),
             persistence: AtomicI32::new(mode.into()),
             limits: Mutex::default(),
             room,

@@ -402,9 +402,13 @@ impl ShardShared {
     pub(crate) fn publish_applied(&self, index: LogIndex, engine: &Engine) {
         self.cluster_time_ms.store(engine.time_ms(), Ordering::Release);
         self.clock_ahead_ms.store(engine.clock_ahead_ms(), Ordering::Release);
-        self.level.store(engine.level(), Ordering::Release);
+        self.publish_level(engine.level());
         // Sequentially consistent with `wake_when_applied`.
         self.applied_index.store(index.0, Ordering::SeqCst);
+    }
+
+    pub(crate) fn publish_level(&self, level: u16) {
+        self.level.store(level, Ordering::Release);
     }
 
     pub(crate) fn publish_time(&self, distance_us: i64) {

@@ -44,7 +44,7 @@ pub(crate) struct NodeShared {
     pub(crate) log: LogWriterHandle,
     pub(crate) checkpoints: Box<dyn CheckpointDisk>,
     /// Held while an entry is applied that may have ended the last process: one at a time.
-    pub(crate) trial: Mutex<()>,
+    pub(crate) trial: crate::lock::OneAtATime,
     /// The persistence mode that the log writer was last told.
     pub(crate) persistence: AtomicI32,
     /// What the host has proposed last; executors hear of it later. Held while limits are proposed, so that older ones

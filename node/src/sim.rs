@@ -55,6 +55,7 @@ pub use checkpoints::SimCheckpoints;
 pub(crate) use executors::Executors;
 pub use holdfast_engine::LEVEL;
 pub use holdfast_platform::room::Room;
+pub use hosted::LEFT_TO_SUCCESSOR;
 
 /// Sets the clocks that every node sees until the next call: monotonic, wall in microseconds.
 pub fn set_clock(monotonic: Duration, wall_us: u64) {
@@ -306,7 +307,7 @@ impl SimNode {
             shards: Registry::default(),
             log: log_handle,
             checkpoints: Box::new(start.checkpoints.clone()),
-            trial: Mutex::default(),
+            trial: crate::lock::OneAtATime::default(),
             persistence: AtomicI32::default(),
             limits: Mutex::default(),
             room: Arc::clone(&start.room),

@@ -7,6 +7,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use holdfast_consensus::testing::Rng;
+use holdfast_node::sim::LEFT_TO_SUCCESSOR;
 use holdfast_proto::v1::NodeDuty;
 
 use super::scenes::Scene;
@@ -748,8 +749,12 @@ impl Plan {
             let is_quick = self.sentinels > 0 && rng.chance(20);
             let quick = is_quick.then(|| rng.below(self.nodes as u64) as usize);
             let shard = 1 + rng.below(self.shards as u64) as u32;
-            self.faults
-                .push((at, Fault::Backlog { shard, length: ms(200 + rng.below(300)), quick }));
+            let length = 200 + rng.below(300) as usize;
+            self.faults.push((at, Fault::Backlog { shard, length: ms(length as u64), quick }));
+            if length.is_multiple_of(LEFT_TO_SUCCESSOR) {
+                let node = length / LEFT_TO_SUCCESSOR % self.nodes;
+                self.faults.push((at + ms(40), Fault::Transfer { shard, node }));
+            }
         }
     }
 

@@ -4,7 +4,6 @@
 
 use super::Executor;
 use crate::core::hosting;
-use crate::lock::lock;
 use crate::mark::{Mark, Note, Place};
 use crate::messages::{HostEvent, ToConsensus};
 use crate::shard_shared::Standstill;
@@ -324,7 +323,7 @@ impl Executor {
         // Also if another record of it is refused already.
         if self.aside.is_suspect(entry.index) {
             let node = std::sync::Arc::clone(&self.node);
-            let _alone = lock(&node.trial);
+            let _alone = node.trial.enter();
             self.mark.try_alone();
             self.apply_entry(entry, treatment);
             if !self.torn {

@@ -142,10 +142,20 @@ impl Executor {
     /// Before a client's command when there has been much work.
     #[cold]
     pub(super) fn look_up(&mut self, place: Place) {
-        // Who tries a suspect keeps others from trying theirs.
-        if self.aside.is_suspect(place.index) {
+        let may_wait = self.shared.backlog.is_open(place.index) || self.effort.spent >= BUDGET;
+        if !may_wait {
             return self.take_decisions(place);
         }
+        if !self.mark.interrupt_trial() {
+            return self.wait_or_ask(place);
+        }
+        // A primary that is killed within a backlog has a suspect there. What it waits for may need another shard to try its own.
+        let node = std::sync::Arc::clone(&self.node);
+        node.trial.step_out(|| self.wait_or_ask(place));
+        self.mark.try_alone();
+    }
+
+    fn wait_or_ask(&mut self, place: Place) {
         loop {
             self.take_decisions(place);
             let waits = self.shared.backlog.is_open(place.index) && self.effort.waited < WAIT_MAX;
@@ -188,6 +198,8 @@ impl Executor {
         if !self.shared.is_serving() && !self.shared.is_leader() {
             return;
         }
+        // A replay is one turn, and has published nothing yet.
+        self.shared.publish_level(self.engine.level());
         self.shared.backlog.ask(place, term);
         while self.awaits_decision(term) {
             pause();

@@ -43,6 +43,9 @@ pub(super) const SLOW_LOOK: Duration = Duration::from_millis(2);
 /// So long before the end of its slowness a leader asks that does not serve yet.
 const LATE_ASK: Duration = Duration::from_millis(20);
 
+/// A primary does not ask if this divides its `choice`.
+pub const LEFT_TO_SUCCESSOR: usize = 4;
+
 /// Why a process has ended.
 const DEADLY: &str = "a deadly record";
 
@@ -62,7 +65,11 @@ impl Hosted {
                 let serves = self.shared.is_serving();
                 // A new leader hears the others first.
                 let is_early = clock::instant() + LATE_ASK < end;
-                if !serves && (is_early || !self.shared.is_leader()) {
+                let waits = match serves {
+                    true => choice.is_multiple_of(LEFT_TO_SUCCESSOR),
+                    false => is_early || !self.shared.is_leader(),
+                };
+                if waits {
                     return true;
                 }
                 let commands = commands_in(&self.held);
