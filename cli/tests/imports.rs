@@ -517,6 +517,26 @@ async fn what_a_database_refuses_does_not_go_into_another_one() {
 }
 
 #[tokio::test]
+async fn a_failover_of_the_source_does_not_choose_the_import_but_wait_counts_it() {
+    let folder = tempfile::tempdir().unwrap();
+    let Some(redis) = Redis::start(folder.path(), ports(), &[]).await else { return };
+    let mut source = redis.connect().await;
+    let cluster = Cluster::start(&folder.path().join("cluster"), &options(1, 1)).await.unwrap();
+    let mut import = Import::start(&cluster, &[&redis.uri]);
+    reach(&cluster, &mut import, 0).await;
+    calls(&mut source, "SET a 1").await;
+    assert_eq!(texts(&call(&mut source, &["WAIT", "1", "0"]).await), ["1"]);
+    calls(&mut source, "SET b 1").await;
+    catch_up(&cluster, &mut import, &mut source).await;
+    calls(&mut source, "FAILOVER TIMEOUT 2500").await;
+    // It waits for the end of the failover.
+    let written =
+        tokio::time::timeout(Duration::from_secs(60), source.call(&["SET", "c", "1"])).await;
+    assert!(!written.expect("the source waits for the import").unwrap().is_error());
+    import.finish(&cluster).await;
+}
+
+#[tokio::test]
 async fn an_interrupted_finish_does_not_cut_over_later() {
     let folder = tempfile::tempdir().unwrap();
     let Some(redis) = Redis::start(folder.path(), ports(), &[]).await else { return };

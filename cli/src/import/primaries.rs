@@ -30,6 +30,8 @@ pub(super) struct Source {
     pub(super) slots: Vec<RangeInclusive<u16>>,
     /// All nodes of its cluster.
     nodes: Vec<Uri>,
+    /// What CLUSTER NODES said of them.
+    members: String,
     /// Of one that is not of a cluster; the same for all clones.
     successor: Arc<Mutex<Option<Successor>>>,
 }
@@ -44,8 +46,6 @@ struct Successor {
 
 /// Where replicas lead from one server on.
 struct Chain {
-    /// Of that first one.
-    run_id: String,
     primary: Uri,
     info: Info,
 }
@@ -89,7 +89,7 @@ pub(super) async fn discover(uri: &str, cacert: Option<&Path>) -> anyhow::Result
     let tls = uri.tls.then(|| ClientTls::new(cacert, false)).transpose()?;
     let seed = Source::alone(uri, tls);
     match seed.info().await?.field("cluster_enabled") {
-        "1" => seed.primaries_known_to(&seed.uri).await.with_context(|| seed.name()),
+        "1" => seed.primaries_of_cluster().await.with_context(|| seed.name()),
         _ => Ok(vec![seed]),
     }
 }
@@ -97,7 +97,14 @@ pub(super) async fn discover(uri: &str, cacert: Option<&Path>) -> anyhow::Result
 impl Source {
     /// One that is not known to be of a cluster.
     pub(super) fn alone(uri: Uri, tls: Option<ClientTls>) -> Self {
-        Self { uri, tls, slots: Vec::new(), nodes: Vec::new(), successor: Arc::default() }
+        Self {
+            uri,
+            tls,
+            slots: Vec::new(),
+            nodes: Vec::new(),
+            members: String::new(),
+            successor: Arc::default(),
+        }
     }
 
     /// Host and port.
@@ -141,7 +148,7 @@ impl Source {
         }
         let successor = || self.successor.lock().unwrap_or_else(PoisonError::into_inner);
         let known = successor().clone();
-        let Chain { primary, info, .. } = match known {
+        let Chain { primary, info } = match known {
             Some(known) => self.chain_after_failover(&known).await?,
             None => self.chain_from(self.uri.clone()).await?,
         };
@@ -153,26 +160,31 @@ impl Source {
         Ok(primary)
     }
 
-    /// A failover need not write a configuration, so a server that restarts may be a primary again, with old data.
+    /// Never guesses between two primaries: one that has restarted, or was retired, is a primary with old data.
     async fn chain_after_failover(&self, known: &Successor) -> anyhow::Result<Chain> {
         let ask = async |uri: &Uri| {
             tokio::time::timeout(ANSWER_TIMEOUT, self.chain_from(uri.clone())).await?
         };
+        let leads_on = |chain: &Chain, from: &Uri| {
+            chain.primary != *from
+                && (chain.primary == known.uri || chain.info.continues(&known.history))
+        };
         let of_successor = match ask(&known.uri).await {
-            Ok(chain) if chain.run_id == known.run_id => return Ok(chain),
+            Ok(chain) if chain.info.field("run_id") == known.run_id => return Ok(chain),
+            Ok(chain) if leads_on(&chain, &known.uri) => return Ok(chain),
             other => other,
         };
-        // Before Redis 7 there is no such count, and a restart forgets the history.
-        let was_promoted = |info: &Info| match info.field("total_net_repl_input_bytes") {
-            "" => info.continues(&known.history),
-            bytes => bytes != "0",
+        let why = match (of_successor, ask(&self.uri).await) {
+            (_, Ok(chain)) if leads_on(&chain, &self.uri) => return Ok(chain),
+            (Ok(_), _) => anyhow!("it has restarted, or has other data"),
+            (Err(error), _) => error,
         };
-        let why_not = match ask(&self.uri).await {
-            Ok(chain) if chain.primary != self.uri || was_promoted(&chain.info) => return Ok(chain),
-            Ok(_) => "it has restarted as a primary, perhaps with old data; to import those, start the import again".to_owned(),
-            Err(error) => format!("{error:#}"),
-        };
-        of_successor.with_context(|| format!("{} ({why_not}) had a successor", self.name()))
+        let Uri { host, port, .. } = &known.uri;
+        Err(anyhow!(
+            "{host}:{port} has taken the place of {} and is waited for ({why:#}). If the primary is in doubt, start the import \
+             again and name it",
+            self.name()
+        ))
     }
 
     async fn chain_from(&self, first: Uri) -> anyhow::Result<Chain> {
@@ -180,10 +192,9 @@ impl Source {
         const STEPS_MAX: usize = 16;
         let mut server = Self::alone(first, self.tls.clone());
         let mut info = server.info().await?;
-        let run_id = info.field("run_id").to_owned();
         for _ in 0..STEPS_MAX {
             let Ok(port) = info.field("master_port").parse() else {
-                return Ok(Chain { run_id, primary: server.uri, info });
+                return Ok(Chain { primary: server.uri, info });
             };
             let replica = server.name();
             ensure!(
@@ -203,12 +214,49 @@ impl Source {
         Err(anyhow!("the primary of {} is not found: all are replicas", self.name()))
     }
 
+    async fn primaries_of_cluster(&self) -> anyhow::Result<Vec<Self>> {
+        let (mut primaries, members) =
+            (self.primaries_known_to(&self.uri).await?, self.members().await?);
+        for primary in &mut primaries {
+            primary.check_member(&members).await?;
+            primary.members.clone_from(&members);
+        }
+        Ok(primaries)
+    }
+
+    async fn members(&self) -> anyhow::Result<String> {
+        let mut server = Connection::open(&self.uri, self.tls.as_ref()).await?;
+        let members = call(&mut server, &["CLUSTER", "NODES"]).await?;
+        Ok(String::from_utf8_lossy(members.as_bytes().unwrap_or_default()).into_owned())
+    }
+
+    /// The addresses that a cluster announces may mean other servers here. `members`: its answer to CLUSTER NODES.
+    async fn check_member(&self, members: &str) -> anyhow::Result<()> {
+        let mut server = Connection::open(&self.uri, self.tls.as_ref()).await?;
+        // Some services do not say.
+        if let Value::Bulk(id) = server.call(&["CLUSTER", "MYID"]).await? {
+            ensure!(
+                members.contains(&*String::from_utf8_lossy(&id)),
+                "what answers at {} is a node of another cluster",
+                self.name()
+            );
+        }
+        Ok(())
+    }
+
     async fn named_primary(&self) -> anyhow::Result<Uri> {
         for node in &self.nodes {
-            let asked = tokio::time::timeout(ANSWER_TIMEOUT, self.primaries_known_to(node));
-            if let Ok(Ok(primaries)) = asked.await {
+            let node = Self::alone(node.clone(), self.tls.clone());
+            let asked = async {
+                node.check_member(&self.members).await?;
+                anyhow::Ok((self.primaries_known_to(&node.uri).await?, node.members().await?))
+            };
+            if let Ok(Ok((primaries, members))) = tokio::time::timeout(ANSWER_TIMEOUT, asked).await
+            {
                 let same = primaries.into_iter().find(|primary| primary.slots == self.slots);
-                return Ok(same.ok_or_else(|| Refusal(SLOTS_MOVE.to_owned()))?.uri);
+                let same = same.ok_or_else(|| Refusal(SLOTS_MOVE.to_owned()))?;
+                same.check_member(&members).await?;
+                return Ok(same.uri);
             }
         }
         Err(anyhow!("no node of the source cluster says who has its slots"))
@@ -263,7 +311,7 @@ mod tests {
     use super::*;
     use tokio::io::AsyncWriteExt as _;
 
-    /// Answers INFO with these fields; nothing while there are none.
+    /// Answers one command of each connection with these fields; nothing while there are none.
     struct Server {
         uri: Uri,
         fields: Arc<Mutex<String>>,
@@ -318,20 +366,31 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_former_primary_is_followed_again_after_its_promotion_but_not_after_a_restart() {
+    async fn a_former_primary_is_followed_again_only_if_its_successor_leads_to_it() {
         let successor = Server::start("run_id:2 master_replid:a").await;
         let named = Server::start(&successor.followed()).await;
         let source = Source::alone(named.uri.clone(), None);
         let found = async || source.clone().primary().await.unwrap().port;
         assert_eq!(found().await, successor.uri.port);
-        named.set("master_replid:b master_replid2:a total_net_repl_input_bytes:0");
-        successor.set("");
-        assert_fails(&source, "has restarted").await;
-        successor.set("run_id:3 master_replid:c");
-        assert_eq!(found().await, successor.uri.port, "both have restarted");
-        named.set("master_replid:b master_replid2:a total_net_repl_input_bytes:9");
-        assert_eq!(found().await, successor.uri.port, "the named one is only detached");
-        successor.set("run_id:4 master_replid:d");
+        named.set("master_replid:b master_replid2:a");
+        assert_eq!(found().await, successor.uri.port);
+        for away_or_restarted in ["", "run_id:3 master_replid:c"] {
+            successor.set(away_or_restarted);
+            assert_fails(&source, "is waited for").await;
+        }
+        let stranger = Server::start("master_replid:x").await;
+        named.set(&stranger.followed().replace("replid:a", "replid:x"));
+        assert_fails(&source, "is waited for").await;
+        named.set("master_replid:b master_replid2:a");
+        successor.set(&named.followed());
         assert_eq!(found().await, named.uri.port);
+    }
+
+    #[tokio::test]
+    async fn a_node_of_another_cluster_at_an_announced_address_is_refused() {
+        let node = Server::start("other").await;
+        let source = Source::alone(node.uri.clone(), None);
+        source.check_member("one,other").await.unwrap();
+        assert!(source.check_member("one,two").await.is_err());
     }
 }

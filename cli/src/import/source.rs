@@ -62,7 +62,9 @@ pub(super) struct Shared {
     /// The link stands.
     pub(super) linked: AtomicBool,
     /// The source wants to know at once.
-    pub(super) asked: Notify,
+    asked: Notify,
+    /// Where its last such question ends.
+    asked_at: AtomicU64,
 }
 
 impl Shared {
@@ -74,7 +76,21 @@ impl Shared {
             received: AtomicU64::new(0),
             linked: AtomicBool::new(false),
             asked: Notify::new(),
+            asked_at: AtomicU64::new(0),
         })
+    }
+
+    /// The source asks how far we are, in what ends `at` this offset.
+    pub(super) fn ask(&self, at: u64) {
+        self.asked_at.store(at, Ordering::Relaxed);
+        self.asked.notify_one();
+    }
+
+    /// What the source is told. A `FAILOVER` chooses a replica that has everything, and would wait for us for good: so
+    /// the last byte is admitted only to a source that has asked, as it does for `WAIT` and `SHUTDOWN`.
+    fn acknowledged(&self) -> u64 {
+        let done = self.done.load(Ordering::Relaxed);
+        done.saturating_sub((done != self.asked_at.load(Ordering::Relaxed)).into())
     }
 
     pub(super) fn spool(&self) -> MutexGuard<'_, Spool> {
@@ -99,7 +115,10 @@ impl Link {
         let mut pause = RETRY_AFTER;
         loop {
             let Err(error) = self.session(&mut pause).await else { return };
-            self.shared.linked.store(false, Ordering::Relaxed);
+            if self.shared.linked.swap(false, Ordering::Relaxed) {
+                // After a failover the former primary may be stopped at once, and only it names its successor.
+                let _ = tokio::time::timeout(RETRY_AFTER, self.source.primary()).await;
+            }
             // Whoever listened may be gone.
             let told = match error.downcast::<Refusal>() {
                 Ok(Refusal(reason)) => {
@@ -230,7 +249,7 @@ impl Link {
                 _ = acks.tick() => {}
                 () = self.shared.asked.notified() => {}
             }
-            let done = self.shared.done.load(Ordering::Relaxed).to_string();
+            let done = self.shared.acknowledged().to_string();
             send(writer, &["REPLCONF", "ACK", &done]).await?;
         }
     }

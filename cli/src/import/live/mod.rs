@@ -184,7 +184,7 @@ impl Live {
 
     fn take_unit(&mut self, unit: Unit) -> anyhow::Result<()> {
         if unit.asks {
-            self.shared.asked.notify_one();
+            self.shared.ask(unit.end);
         }
         let mut parts = Vec::with_capacity(unit.commands.len());
         for (database, command) in &unit.commands {
