@@ -148,7 +148,7 @@ pub(crate) struct Waiters {
     looking: Vec<u64>,
     /// While a waiter runs: the bytes that those of this record may still claim, or get for their groups.
     pub(crate) claims_left: Option<usize>,
-    /// When one has run: the elements of wide entries of streams that it went through.
+    /// When one has run: the elements of wide entries of streams that it went through, and what its names are worth in those.
     pub(crate) passed: usize,
 }
 

@@ -361,6 +361,28 @@ fn few_waiters_of_a_record_go_through_a_wide_entry() {
     assert!(client.engine.next_unblock_at().is_some(), "the others are left over");
 }
 
+#[test]
+fn few_waiters_of_a_record_look_for_a_long_name_in_many_streams() {
+    let (mut client, group) = (Client::new(), "g".repeat(20_000));
+    client.run(&format!("XGROUP CREATE s {group} $ MKSTREAM"));
+    let (keys, ids) = (" s".repeat(500), " >".repeat(500));
+    let wait = format!("XREADGROUP GROUP {group} c BLOCK 0 STREAMS{keys}{ids}");
+    (0..40).for_each(|_| drop(client.all(&wait)));
+    let mut run_by = |record: &dyn Fn(&mut Client)| {
+        let before = client.engine.stats().commands;
+        record(&mut client);
+        (client.engine.stats().commands - before, client.engine.next_unblock_at().is_some())
+    };
+    let change = |client: &mut Client| drop(client.exec(&[], &["XADD s 1-1 f v", "XDEL s 1-1"]));
+    let (run, is_left_over) = run_by(&change);
+    assert!(run < 15 && is_left_over, "{run}");
+    let look = |client: &mut Client| {
+        let due = client.engine.due_unblocks(client.time_ms, |_| true).next();
+        client.unblock(due.expect("one is left over").2, UnblockReason::Timeout);
+    };
+    assert!((0..40).any(|_| !run_by(&look).1), "each has had its turn");
+}
+
 /// With the name copied for each call this is 3 TB of work, and does not end.
 #[test]
 fn a_flush_does_not_copy_the_keys_that_are_waited_for() {

@@ -362,11 +362,16 @@ enum Wanted {
 }
 
 fn xreadgroup(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
+    const NAME_BYTES_PER_ELEMENT: usize = 4;
     let now_ms = ctx.keys.now_ms();
     let request = Request::parse(args, ctx, true)?;
     admit_repeats(ctx, &request)?;
     let (mut allowance, level) = (request.allowance, ctx.keys.level());
     let (group_name, consumer_name) = request.group.expect("checked by the parser");
+    // They are compared with several others in each stream, also if the last one then has no such group.
+    let names_len = if level >= 32 { group_name.len() + consumer_name.len() } else { 0 };
+    let mut passed = names_len * request.keys.len() / NAME_BYTES_PER_ELEMENT;
+    ctx.keys.space().waiters.passed = passed;
     let (mut wanted, mut consumers_bytes) = (Vec::with_capacity(request.keys.len()), 0);
     for (key, id) in request.keys.iter().zip(request.ids) {
         let stream = ctx.keys.stream(key)?;
@@ -405,7 +410,7 @@ fn xreadgroup(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     }
     allowance.claims_left = ctx.keys.space().waiters.claims_left;
     let whole = ctx.reply.deferred();
-    let (mut served, mut passed) = (0, 0);
+    let mut served = 0;
     let mut look_again_ms = None;
     for (key, wanted) in request.keys.iter().zip(wanted) {
         // A waiter that has got something leaves its other streams to the next call.

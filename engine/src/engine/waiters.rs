@@ -22,7 +22,7 @@ struct Turn {
     replied: usize,
     /// See [`crate::blocking::Waiters::claims_left`].
     claims_left: Option<usize>,
-    /// How often waiters were looked at, with what it is worth that they were run for a list in vain, or went through wide entries.
+    /// How often waiters were looked at, with what it is worth that they were run in vain, or went through wide entries.
     looks: usize,
 }
 
@@ -289,7 +289,7 @@ impl Engine {
                 self.space.waiters.set_look_again(order, request.look_again_ms);
             }
             out.buf.truncate(start);
-            if wanted == BlockKind::List {
+            if wanted == BlockKind::List || self.space.level >= 32 {
                 turn.looks += waiter.counted() / BYTES_PER_LOOK;
             }
             return matches!(wanted, BlockKind::Stream | BlockKind::StreamGroup);
