@@ -513,7 +513,9 @@ impl World {
         }
         self.mix(message.index << 8 | u64::from(message.kind));
         let machine = &mut self.machines[at];
-        if [APPEND, HEARTBEAT].contains(&message.kind) {
+        // One that is still being loaded hears nothing. If it is a founder, it asks for votes as soon as it is open.
+        let is_open = machine.process.as_ref().is_some_and(|process| process.role(shard).is_some());
+        if is_open && [APPEND, HEARTBEAT].contains(&message.kind) {
             machine.heard_leader_at = self.now;
         }
         if message.kind == TIMEOUT_NOW {
