@@ -524,15 +524,17 @@ async fn a_failover_of_the_source_does_not_choose_the_import_but_wait_counts_it(
     let cluster = Cluster::start(&folder.path().join("cluster"), &options(1, 1)).await.unwrap();
     let mut import = Import::start(&cluster, &[&redis.uri]);
     reach(&cluster, &mut import, 0).await;
-    calls(&mut source, "SET a 1").await;
-    assert_eq!(texts(&call(&mut source, &["WAIT", "1", "0"]).await), ["1"]);
-    calls(&mut source, "SET b 1").await;
-    catch_up(&cluster, &mut import, &mut source).await;
-    calls(&mut source, "FAILOVER TIMEOUT 2500").await;
-    // It waits for the end of the failover.
-    let written =
-        tokio::time::timeout(Duration::from_secs(60), source.call(&["SET", "c", "1"])).await;
-    assert!(!written.expect("the source waits for the import").unwrap().is_error());
+    // First while nothing has been sent yet.
+    for _ in 0..2 {
+        calls(&mut source, "FAILOVER TIMEOUT 2500").await;
+        // It waits for the end of the failover.
+        let written =
+            tokio::time::timeout(Duration::from_secs(60), source.call(&["SET", "a", "1"])).await;
+        assert!(!written.expect("the source waits for the import").unwrap().is_error());
+        assert_eq!(texts(&call(&mut source, &["WAIT", "1", "0"]).await), ["1"]);
+        calls(&mut source, "SET b 1").await;
+        catch_up(&cluster, &mut import, &mut source).await;
+    }
     import.finish(&cluster).await;
 }
 

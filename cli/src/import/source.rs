@@ -89,8 +89,11 @@ impl Shared {
     /// What the source is told. A `FAILOVER` chooses a replica that has everything, and would wait for us for good: so
     /// the last byte is admitted only to a source that has asked, as it does for `WAIT` and `SHUTDOWN`.
     fn acknowledged(&self) -> u64 {
-        let done = self.done.load(Ordering::Relaxed);
-        done.saturating_sub((done != self.asked_at.load(Ordering::Relaxed)).into())
+        match self.done.load(Ordering::Relaxed) {
+            // No command is so short.
+            0 => 1,
+            done => done - u64::from(done != self.asked_at.load(Ordering::Relaxed)),
+        }
     }
 
     pub(super) fn spool(&self) -> MutexGuard<'_, Spool> {

@@ -73,8 +73,10 @@ fn print_tables(status: &StatusReply, topology: &Topology, report: &Report) {
             [backups.last_ms, backups.verified_ms].map(|ms| age_text(ms, now_ms()));
         say!("last backup: {backup}; last drill: {drill}\n");
     }
-    say!("internal TLS: {}\n", reports::certificates::summary(&status.certificates));
-    say!("cluster {}, version {}", to_hex(&topology.cluster_id), topology.version);
+    if !topology.cluster_id.is_empty() {
+        say!("internal TLS: {}\n", reports::certificates::summary(&status.certificates));
+        say!("cluster {}, version {}", to_hex(&topology.cluster_id), topology.version);
+    }
 }
 
 fn now_ms() -> u64 {

@@ -60,7 +60,13 @@ impl Report {
 pub fn examine(status: &StatusReply, topology: &Topology, uris: &[String]) -> Report {
     let mut report = Report::default();
     if topology.shards.is_empty() {
-        report.add(Condition::Down, "no shard is placed yet: are there enough nodes?".to_owned());
+        let text = match topology.version == 0 && topology.cluster_id.is_empty() {
+            true => {
+                "no sentinel that answers knows the cluster: it is not founded yet, or those that know it are away"
+            }
+            false => "no shard is placed yet: are there enough nodes?",
+        };
+        report.add(Condition::Down, text.to_owned());
     }
     for shard in &topology.shards {
         examine_shard(status, topology, shard, &mut report);
