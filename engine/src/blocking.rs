@@ -189,6 +189,12 @@ impl Waiters {
         self.waiters.insert(order, waiter);
     }
 
+    /// One that is to be looked at soon, but not by this record.
+    pub(crate) fn add_left_over(&mut self, mut waiter: Waiter) {
+        waiter.request.look_again_ms = Some(LEFT_OVER);
+        self.add(waiter);
+    }
+
     pub(crate) fn get(&self, order: u64) -> Option<&Waiter> {
         self.waiters.get(&order)
     }

@@ -155,6 +155,10 @@ impl Engine {
             // Its stream may have been evicted meanwhile, which ends it.
             let reads_for_group =
                 waiter.request.kind == BlockKind::StreamGroup && self.space.level >= 28;
+            if reads_for_group && self.space.level >= 32 {
+                // Not in this record, which a move cannot do without: what they cost together has no bound.
+                return self.space.waiters.add_left_over(waiter);
+            }
             let (db, keys) = (waiter.db, reads_for_group.then(|| waiter.request.keys.clone()));
             self.space.waiters.add(waiter);
             return keys.iter().flatten().for_each(|key| self.space.waiters.key_changed(db, key));

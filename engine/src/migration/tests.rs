@@ -3,7 +3,9 @@
 use super::MoveError;
 use crate::{CheckpointStep, Engine, EngineConfig, LEVEL, Outcomes, Watched};
 use holdfast_proto::events::EventClasses;
-use holdfast_proto::frame::{AnswerStatus, BatchHeader, ReadOp, RecordHeader, RecordOp};
+use holdfast_proto::frame::{
+    AnswerStatus, BatchHeader, ReadOp, RecordHeader, RecordOp, UnblockReason,
+};
 use holdfast_proto::ids::WorkerId;
 use holdfast_proto::migration::{SlotSet, stamp};
 use holdfast_proto::resp::encode;
@@ -317,7 +319,12 @@ fn a_reader_for_a_group_hears_that_its_stream_was_evicted_while_it_was_frozen() 
     let key = b"*1\r\n$4\r\n{m}x\r\n";
     pair.source.apply(RecordOp::Evict, WorkerId::SHARD, Slot::of_key(b"{m}x"), key);
     pair.source.settle(0, true);
-    assert!(pair.source.answers().starts_with('-'), "{}", pair.source.answers());
+    assert_eq!(pair.source.answers(), "", "the step itself runs no waiter");
+    let (worker, slot, seq) =
+        pair.source.engine.due_unblocks(pair.source.time_ms, |_| true).next().unwrap();
+    let body = [&seq.to_le_bytes()[..], &[UnblockReason::Timeout as u8]].concat();
+    pair.source.apply(RecordOp::Unblock, worker, slot, &body);
+    assert!(pair.source.answers().contains("-NOGROUP"), "{}", pair.source.answers());
 
     let mut pair = Pair::with(&waits);
     pair.seal().unwrap();
