@@ -75,6 +75,11 @@ impl Authority {
 
     /// Writes a new key and certificate for `holder`, whose name begins with its role; says where.
     pub fn issue(&self, holder: &str, days: u32) -> anyhow::Result<PathBuf> {
+        ensure!(
+            !self.is_retired(),
+            "{} is not among the authorities of {TRUSTED}: put the present key there, or `holdfast certificates add-authority`",
+            self.folder.join(SIGNER).display()
+        );
         let mut params = CertificateParams::new([role_of(holder)?.dns_name()])?;
         params.distinguished_name.push(DnType::CommonName, holder);
         params.use_authority_key_identifier_extension = true;
@@ -90,7 +95,14 @@ impl Authority {
         Ok(path)
     }
 
-    /// As [`Self::issue`]; on a full disk the present one stays. The cluster must start: it can make room.
+    /// Whether nobody would accept what it signs: its key was put back after another one had taken its place.
+    fn is_retired(&self) -> bool {
+        let bare = |pem: &str| pem.split_whitespace().collect::<String>();
+        std::fs::read_to_string(self.folder.join(TRUSTED))
+            .is_ok_and(|trusted| !bare(&trusted).contains(&bare(&self.certificate)))
+    }
+
+    /// As [`Self::issue`]; on a full disk, or with a retired key, the present one stays. The cluster must start: it can make room.
     pub(crate) fn refresh(&self, holder: &str) -> anyhow::Result<()> {
         let is_full = |error: &anyhow::Error| {
             let kind = error.downcast_ref().map(std::io::Error::kind);
@@ -98,7 +110,7 @@ impl Authority {
         };
         let has_one = || Self::config(&self.folder, holder, Mode::Require).cert_file.exists();
         match self.issue(holder, Self::DAYS) {
-            Err(error) if !is_full(&error) || !has_one() => Err(error),
+            Err(error) if !(is_full(&error) || self.is_retired()) || !has_one() => Err(error),
             _ => Ok(()),
         }
     }
@@ -159,6 +171,22 @@ fn authority_params(key: &KeyPair) -> CertificateParams {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_retired_key_that_is_put_back_replaces_no_certificate() {
+        let folder = tempfile::tempdir().unwrap();
+        Authority::create(folder.path()).unwrap();
+        let former = std::fs::read(folder.path().join(SIGNER)).unwrap();
+        let present = Authority::create(folder.path()).unwrap();
+        let path = present.issue("node-1", 1).unwrap();
+        present.retire_others().unwrap();
+        let valid = std::fs::read(&path).unwrap();
+        std::fs::write(folder.path().join(SIGNER), former).unwrap();
+        let retired = Authority::open(folder.path()).unwrap();
+        assert!(retired.issue("node-1", 1).is_err() && retired.refresh("node-2").is_err());
+        retired.refresh("node-1").unwrap();
+        assert_eq!(std::fs::read(&path).unwrap(), valid);
+    }
 
     #[test]
     fn a_certificate_from_a_clock_that_was_never_set_lasts_when_it_is() {

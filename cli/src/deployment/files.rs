@@ -89,6 +89,11 @@ pub(crate) fn make_backup_key(path: &Path) -> anyhow::Result<()> {
     if path.try_exists()? {
         return Ok(());
     }
+    ensure!(
+        !path.is_symlink(),
+        "{} is a link to a key that is not there: is its volume mounted? Without the link a new key is made",
+        path.display()
+    );
     write_secret(path, format!("{}\n", random_hex::<32>()).as_bytes())
 }
 
@@ -100,6 +105,14 @@ pub(crate) fn random_hex<const N: usize>() -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_link_to_a_key_that_is_away_is_not_replaced() {
+        let folder = tempfile::tempdir().unwrap();
+        let link = folder.path().join("backup.key");
+        std::os::unix::fs::symlink(folder.path().join("away/key"), &link).unwrap();
+        assert!(make_backup_key(&link).is_err() && link.is_symlink());
+    }
 
     #[test]
     fn files_of_one_stem_that_are_written_at_once_stay_apart() {

@@ -187,7 +187,7 @@ pub(crate) fn run(args: &UpArgs) -> anyhow::Result<()> {
     let logs = data_dir.join("logs");
     std::fs::create_dir_all(&logs).with_context(|| format!("create {}", logs.display()))?;
     let key_file = layout.backup(&data_dir).key_file;
-    if !key_file.exists() && layout::was_used(&data_dir) {
+    if !key_file.exists() && !key_file.is_symlink() && layout::was_used(&data_dir) {
         let key_file = key_file.display();
         status_line::show(format_args!(
             "{key_file} is missing; the new one cannot read earlier backups: run `holdfast backup create`. \
