@@ -298,6 +298,46 @@ fn claimed_ids(client: &mut Client) -> String {
     reply.lines().filter(|line| line.ends_with("-1") && line.len() == 3 && *line != "*-1").collect()
 }
 
+/// How many pending entries the next read that claims would look at.
+fn looked_at(client: &mut Client) -> usize {
+    let clock = Clock { now_ms: 0, applied_ms: 0, apply: true, script: false };
+    let mut keys = client.engine.space.keys(0, clock);
+    keys.stream_mut(b"s").unwrap().unwrap().group(b"g").unwrap().turn_count()
+}
+
+#[test]
+fn many_deleted_entries_are_passed_together() {
+    let mut client = Client::new();
+    (1..=1000).for_each(|ms| drop(client.run(&format!("XADD s {ms}-1 f v"))));
+    client.run("XGROUP CREATE s g 0");
+    client.run("XREADGROUP GROUP g c STREAMS s >");
+    client.run("XNACK s g FAIL IDS 2 7-1 450-1");
+    client.run("XTRIM s MINID 5");
+    for ms in (9..=1000).filter(|ms| ![300, 301, 450, 599].contains(ms)) {
+        client.run(&format!("XDEL s {ms}-1"));
+    }
+    let claim = |client: &mut Client, count: usize| {
+        let reply = client.run(&format!("XREADGROUP GROUP g d COUNT {count} CLAIM 0 STREAMS s >"));
+        reply.lines().filter_map(|line| line.strip_suffix("-1")).collect::<Vec<_>>().join(" ")
+    };
+    assert_eq!(claim(&mut client, 6), "7 450 5 6 8 300");
+    assert_eq!(looked_at(&mut client), 8);
+}
+
+#[test]
+fn entries_that_were_passed_together_may_come_back() {
+    let mut client = Client::new();
+    (1..=200).for_each(|ms| drop(client.run(&format!("XADD s 1-{ms} f v"))));
+    client.run("XADD s 2-1 f v");
+    client.run("XGROUP CREATE s g 0");
+    client.run("XREADGROUP GROUP g c STREAMS s >");
+    client.run("XTRIM s MAXLEN 0");
+    assert_eq!(client.run("XSETID s 1-200"), "+OK\r\n");
+    assert_eq!((claimed_ids(&mut client), looked_at(&mut client)), (String::new(), 0));
+    client.run("XADD s 2-1 f v");
+    assert_eq!(claimed_ids(&mut client), "2-1");
+}
+
 #[test]
 fn deleted_entries_are_passed_once_unless_they_come_back() {
     let mut client = Client::new();
@@ -309,11 +349,6 @@ fn deleted_entries_are_passed_once_unless_they_come_back() {
     client.run("XNACK s g FAIL IDS 3 5-1 2-1 4-1");
     client.run("XTRIM s MAXLEN 3");
     assert_eq!(claimed_ids(&mut client), "5-14-16-1");
-    let looked_at = |client: &mut Client| {
-        let clock = Clock { now_ms: 0, applied_ms: 0, apply: true, script: false };
-        let mut keys = client.engine.space.keys(0, clock);
-        keys.stream_mut(b"s").unwrap().unwrap().group(b"g").unwrap().turn_count()
-    };
     assert_eq!(looked_at(&mut client), 3);
     client.run("XTRIM s MAXLEN 0");
     assert_eq!((claimed_ids(&mut client), looked_at(&mut client)), (String::new(), 0));

@@ -10,6 +10,8 @@ use holdfast_proto::bugs::{self, Bug};
 
 /// To renumber the owners of so many pending entries costs about as much as to delete one consumer.
 const PENDING_PER_GAP: usize = 32;
+/// To go through so many pending entries beside the log costs about as much as to look one up in a full node.
+const PENDING_PER_LOOKUP: usize = 64;
 
 /// An entry that was delivered and not confirmed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -300,16 +302,8 @@ impl Group {
         if self.first_ahead.take_if(|id| *id <= log.last_id).is_some() {
             self.turns = None;
         }
-        let mut turns = self.turns.take().unwrap_or_else(|| {
-            // To sort them first would take twice the memory.
-            let mut turns = Ordered::new();
-            self.pending.visit(0, usize::MAX, |pending| {
-                let turn = self.turn_of(pending);
-                turns.insert_at(turns.partition_point(|other| *other < turn), turn);
-                true
-            });
-            turns
-        });
+        let mut turns = self.turns.take().unwrap_or_else(|| self.turns_of(|_| true));
+        let deleted_max = PENDING_PER_LOOKUP + self.pending.len() / PENDING_PER_LOOKUP;
         let (mut rank, mut deleted, mut is_live) = (0, Vec::new(), log.finder());
         turns.visit(0, usize::MAX, |Turn { id, .. }| {
             rank += 1;
@@ -320,12 +314,40 @@ impl Group {
                 self.first_ahead = Some(self.first_ahead.map_or(id, |first| first.min(id)));
             }
             deleted.push(rank - 1);
-            true
+            deleted.len() < deleted_max
         });
-        if !bugs::active(Bug::DeletedEntriesPassedAgain) {
+        if deleted.len() == deleted_max {
+            let last = turns.get(rank - 1).expect("it was just visited");
+            drop(turns);
+            turns = self.live_turns(log);
+            turns.visit(turns.partition_point(|turn| *turn <= last), usize::MAX, |turn| {
+                self.pending(turn.id).is_none_or(&mut visit)
+            });
+        } else if !bugs::active(Bug::DeletedEntriesPassedAgain) {
             deleted.into_iter().rev().for_each(|rank| _ = turns.remove_at(rank));
         }
         self.turns = Some(turns);
+    }
+
+    /// Passes all deleted entries at once, in the order of their ids: in that of their turns each would take a node of the log.
+    fn live_turns(&mut self, log: &Log) -> Ordered<Turn> {
+        let ahead = log.last_id.next().and_then(|id| self.next_pending(id));
+        self.first_ahead = ahead.map(|pending| pending.id);
+        self.turns_of(log.finder_in_order())
+    }
+
+    /// Of the pending entries that are `wanted`, which is asked in the order of their ids.
+    fn turns_of(&self, mut wanted: impl FnMut(StreamId) -> bool) -> Ordered<Turn> {
+        // To sort them first would take twice the memory.
+        let mut turns = Ordered::new();
+        self.pending.visit(0, usize::MAX, |pending| {
+            if wanted(pending.id) {
+                let turn = self.turn_of(pending);
+                turns.insert_at(turns.partition_point(|other| *other < turn), turn);
+            }
+            true
+        });
+        turns
     }
 
     #[cfg(test)]

@@ -341,6 +341,19 @@ impl Log {
         }
     }
 
+    /// [`Self::contains`] for ids that ascend: each node is gone through at most once.
+    pub(crate) fn finder_in_order(&self) -> impl FnMut(StreamId) -> bool {
+        let mut current = None;
+        move |id| {
+            let Some(at) = self.node_of(id) else { return false };
+            current.take_if(|(node, _)| *node != at);
+            let (_, entries) =
+                current.get_or_insert_with(|| (at, self.nodes[at].entries().peekable()));
+            while entries.next_if(|entry| entry.id < id).is_some() {}
+            entries.peek().is_some_and(|entry| entry.id == id && !entry.is_deleted())
+        }
+    }
+
     /// Live entries with ids between two, inclusive.
     pub(crate) fn range(
         &self,
