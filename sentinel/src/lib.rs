@@ -32,6 +32,7 @@ mod shared;
 mod sight;
 mod snapshots;
 mod statuses;
+mod turns;
 mod twin;
 mod web;
 

@@ -14,7 +14,7 @@ use holdfast_proto::ids::{NodeId, ProxyId, RaftId, SentinelId, ShardId};
 use holdfast_proto::sentinel_client::LEADER_HINT;
 use holdfast_proto::v1;
 use holdfast_proto::v1::sentinel_server::Sentinel as Api;
-use tokio::sync::{Mutex, mpsc, watch};
+use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
@@ -36,6 +36,7 @@ use crate::core::resharding::plan;
 use crate::core::view::Primary;
 use crate::recall::{Inquiry, OPERATOR};
 use crate::shared::Sentinel;
+use crate::turns::{Turn, Turns};
 use crate::{backups, certificates, roles};
 
 /// Settings in one request; Redis has some 200 parameters.
@@ -58,15 +59,14 @@ const LEADERLESS_MAX: Duration = Duration::from_secs(5);
 pub(crate) struct Service {
     sentinel: Arc<Sentinel>,
     began: Instant,
-    /// Held from the check of a change of users to its outcome.
-    users_turn: Arc<Mutex<()>>,
+    turns: Turns,
 }
 
 type Answer<T> = Result<Response<T>, Status>;
 
 impl Service {
     pub(crate) fn new(sentinel: Arc<Sentinel>) -> Self {
-        Self { sentinel, began: Instant::now(), users_turn: Arc::default() }
+        Self { sentinel, began: Instant::now(), turns: Turns::new() }
     }
 
     fn check(&self, secret: &[u8]) -> Result<(), Status> {
@@ -115,12 +115,21 @@ impl Service {
 
     /// The same for what may change users or passwords.
     async fn propose_checked(&self, author: String, command: Command) -> Result<Outcome, Status> {
+        let turn = self.turn_for(&command).await?;
+        self.propose_in(turn, author, command).await
+    }
+
+    async fn turn_for(&self, command: &Command) -> Result<Turn, Status> {
         self.check_leader()?;
-        // One at a time, or all that are under way together would pass a bound.
-        let turn = match command.adds_rules() {
-            true => Some(Arc::clone(&self.users_turn).lock_owned().await),
-            false => None,
-        };
+        Ok(self.turns.wait(command).await)
+    }
+
+    async fn propose_in(
+        &self,
+        turn: Turn,
+        author: String,
+        command: Command,
+    ) -> Result<Outcome, Status> {
         let group = self.sentinel.group.clone();
         group.published().metadata.check_users(&command).map_err(|it| refusal(&it))?;
         self.check_not_waiting(&command)?;
@@ -665,18 +674,18 @@ impl Api for Service {
             }
         }
         let settings: BTreeMap<String, String> = request.settings.into_iter().collect();
+        let rules = settings.get(holdfast_proto::placement::SETTING).cloned();
+        let change = Command::SetSettings(SetSettings { settings });
+        let turn = self.turn_for(&change).await?;
         if let Some(basis) = request.basis {
             // A resharding that begins from here on has the record refused.
             let present = v1::RulesBasis::of(&self.sentinel.group.published().topology);
-            if present != basis
-                && settings.get(holdfast_proto::placement::SETTING) != Some(&present.rules)
-            {
+            if present != basis && rules != Some(present.rules) {
                 let text = "shards or rules have changed meanwhile: give the same command again";
                 return Err(Status::invalid_argument(text));
             }
         }
-        let change = Command::SetSettings(SetSettings { settings });
-        self.propose_checked(request.author, change).await?;
+        self.propose_in(turn, request.author, change).await?;
         let version = self.sentinel.group.published().topology.version;
         Ok(Response::new(v1::SetSettingsReply { version }))
     }
