@@ -81,6 +81,7 @@ async fn serve_requests(listener: TcpListener, pages: Router, members: Option<Mt
             sleep(Duration::from_millis(100)).await;
             continue;
         };
+        crate::tcp::limit_unsent(&stream, true);
         let (http, pages, mtls, intake) =
             (http.clone(), pages.clone(), mtls.clone(), intake.clone());
         let stranger = strangers.admit().await;
@@ -119,6 +120,7 @@ pub async fn serve_operators(listener: TcpListener, pages: Router, tls: Option<T
         };
         // Answers are short, and somebody waits for them.
         let _ = stream.set_nodelay(true);
+        crate::tcp::limit_unsent(&stream, true);
         let (http, pages) =
             (http.clone(), TowerToHyperService::new(pages.clone().layer(Extension(peer))));
         let (tls, stranger) = (tls.as_ref().map(TlsSettings::current), strangers.admit().await);
@@ -245,6 +247,27 @@ mod tests {
             let answer = ask(stream.into(), request, usize::MAX).await;
             assert_eq!(answer.is_ok_and(|it| it.body().len() == 100_000), has_members);
         }
+    }
+
+    #[tokio::test]
+    async fn the_kernel_holds_little_for_who_never_reads() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.set_recv_buffer_size(16 << 10).unwrap();
+        let mut stream = socket.connect(listener.local_addr().unwrap()).await.unwrap();
+        let (answer, mut answers) = tokio::sync::mpsc::unbounded_channel();
+        let page = Router::new().fallback(async move || {
+            answer.send(()).unwrap();
+            vec![0_u8; 16 << 10]
+        });
+        tokio::spawn(serve_operators(listener, page, None));
+        stream.write_all(&b"GET / HTTP/1.1\r\n\r\n".repeat(200)).await.unwrap();
+        let mut answered = 0;
+        // Only silence tells that it has stopped; on a slow day it counts fewer.
+        while timeout(Duration::from_millis(300), answers.recv()).await.is_ok() {
+            answered += 1;
+        }
+        assert!(answered < 30, "{answered} pages");
     }
 
     #[tokio::test]

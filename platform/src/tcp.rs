@@ -93,6 +93,15 @@ fn give_up_after(stream: &TcpStream, silence: Duration, probe_every: Duration) -
     Ok(())
 }
 
+/// Has the kernel take little more than it can send at once, or again as much as it likes. It would hold megabytes for each
+/// stranger who asks and never reads, which no budget counts and a container is charged for.
+pub fn limit_unsent(stream: &TcpStream, is_limited: bool) {
+    const UNSENT_BYTES_MAX: u32 = 32 << 10;
+    // Zero is the kernel's word for its default. Sandboxes may not know the option.
+    let bytes = if is_limited { UNSENT_BYTES_MAX } else { 0 };
+    let _ = socket2::SockRef::from(stream).set_tcp_notsent_lowat(bytes);
+}
+
 /// Where nothing is ever sent back, the kernel acknowledges each message at once, before its reader gets it. This has
 /// it wait for several, until the connection is idle again.
 pub fn delay_acknowledgements(stream: &Stream) {

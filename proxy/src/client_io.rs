@@ -7,6 +7,7 @@ use crate::proxy_protocol;
 use crate::worker::Shell;
 use bytes::{Buf, BytesMut};
 use holdfast_platform::door::Strangers;
+use holdfast_platform::tcp::limit_unsent;
 use holdfast_platform::tls::TlsSettings;
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
@@ -104,6 +105,7 @@ async fn greet(
 fn prepare(stream: &TcpStream, keepalive: Option<Duration>) {
     // Failures here mean that the client is gone already; reading will tell.
     let _ = stream.set_nodelay(true);
+    limit_unsent(stream, true);
     if let Some(idle) = keepalive.map(|idle| idle.min(KEEPALIVE_MAX)) {
         // The interval of Redis (`anetKeepAlive`): three probes in the time of one wait.
         let interval = (idle / 3).max(Duration::from_secs(1));
@@ -265,6 +267,8 @@ pub(crate) struct Connection<S: ?Sized = dyn AsyncWrite + Unpin> {
     task: Waker,
     /// The task will be woken by the client's next bytes.
     is_reading: Cell<bool>,
+    /// The kernel takes few bytes for it, until that holds up one who has logged in.
+    is_limited: Cell<bool>,
     /// Of a write. It is not tried again: TLS may have taken bytes that are still in the output.
     failure: RefCell<Option<io::Error>>,
     stream: RefCell<S>,
@@ -303,6 +307,7 @@ where
         key,
         task,
         is_reading: Cell::new(false),
+        is_limited: Cell::new(true),
         failure: RefCell::default(),
         stream: RefCell::new(stream),
     });
@@ -343,10 +348,14 @@ fn poll_client<S: AsyncRead + AsyncWrite + OverTcp + Unpin>(
     for _ in 0..READS_PER_TURN {
         // Not being able to write must not keep from reading: a client may send a long pipeline
         // before it reads the first reply.
-        if let Poll::Ready(done) = poll_write(shell, key, stream, cx)?
-            && done
-        {
-            return Poll::Ready(Ok(()));
+        match poll_write(shell, key, stream, cx)? {
+            Poll::Ready(true) => return Poll::Ready(Ok(())),
+            Poll::Pending if connection.is_limited.get() && shell.core.borrow().is_known(key) => {
+                connection.is_limited.set(false);
+                // The kernel tells of the room that this makes.
+                stream.tcp().inspect(|tcp| limit_unsent(tcp, false));
+            }
+            _ => {}
         }
         if !shell.core.borrow().wants_input(key) {
             let counts = || shell.core.borrow().ends_with_hang_up(key);

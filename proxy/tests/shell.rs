@@ -175,3 +175,38 @@ async fn a_blocked_client_that_is_not_read_from_is_heard_leaving() {
     let closed = tokio::time::timeout(Duration::from_secs(60), client.read(&mut [0])).await;
     assert!(!matches!(closed.expect("the proxy lets it go"), Ok(1)), "nothing is executed");
 }
+
+/// Bytes that the kernel holds for the other end of this connection.
+fn unsent_to(stream: &TcpStream) -> usize {
+    let (own, peer) = (stream.local_addr().unwrap().port(), stream.peer_addr().unwrap().port());
+    let ends = format!(":{peer:04X} 0100007F:{own:04X} 01 ");
+    let table = std::fs::read_to_string("/proc/net/tcp").unwrap();
+    // A table that changes while it is read may miss a line.
+    table.split_once(&ends).map_or(0, |(_, rest)| usize::from_str_radix(&rest[..8], 16).unwrap())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_kernel_holds_little_for_a_stranger_who_never_reads() {
+    const LITTLE: usize = 256 << 10;
+    let cluster = Cluster::start("pw").await;
+    let (mut stranger, mut user) = (connect(cluster.plain).await, connect(cluster.plain).await);
+    // The proxy stops reading from it, and closes it after a while.
+    let flood = async {
+        while unsent_to(&stranger) < LITTLE {
+            stranger.write_all(&b"GET a\r\n".repeat(500)).await?;
+        }
+        std::io::Result::Ok(())
+    };
+    let end = tokio::time::timeout(Duration::from_secs(3), flood).await;
+    assert!(!matches!(end, Ok(Ok(()))), "{} bytes", unsent_to(&stranger));
+
+    let value = "x".repeat(3_000_000);
+    let echo = format!("AUTH pw\r\n*2\r\n$4\r\nECHO\r\n${}\r\n{value}\r\n", value.len());
+    user.write_all(echo.as_bytes()).await.unwrap();
+    let taken = async {
+        while unsent_to(&user) < LITTLE {
+            tokio::task::yield_now().await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(10), taken).await.expect("more for who has logged in");
+}

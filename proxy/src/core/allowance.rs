@@ -66,6 +66,12 @@ impl Allowance {
 }
 
 impl WorkerCore {
+    /// Whether the client has logged in, or need not.
+    pub fn is_known(&self, key: ClientKey) -> bool {
+        let client = self.clients.get(key.index);
+        client.is_some_and(|client| client.generation == key.generation && client.authenticated)
+    }
+
     /// A request has waited for something else, and thousands may go on with it: whether it is queued now.
     pub(super) fn queue_resumed(&mut self, index: ClientIndex, request: &RawRequest) -> bool {
         self.allowance.turn.take_if(|turn| *turn == index).is_none()
