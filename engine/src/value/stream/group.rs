@@ -42,6 +42,13 @@ struct Turn {
     id: StreamId,
 }
 
+fn remove_turn(turns: &mut Ordered<Turn>, turn: Turn) {
+    let rank = turns.partition_point(|other| *other < turn);
+    if turns.get(rank) == Some(turn) {
+        turns.remove_at(rank);
+    }
+}
+
 /// One member of a group.
 pub(crate) struct Consumer {
     pub(crate) name: Box<[u8]>,
@@ -302,52 +309,58 @@ impl Group {
         if self.first_ahead.take_if(|id| *id <= log.last_id).is_some() {
             self.turns = None;
         }
-        let mut turns = self.turns.take().unwrap_or_else(|| self.turns_of(|_| true));
-        let deleted_max = PENDING_PER_LOOKUP + self.pending.len() / PENDING_PER_LOOKUP;
-        let (mut rank, mut deleted, mut is_live) = (0, Vec::new(), log.finder());
-        turns.visit(0, usize::MAX, |Turn { id, .. }| {
-            rank += 1;
-            if is_live(id) {
-                return self.pending(id).is_none_or(&mut visit);
-            }
-            if id > log.last_id {
-                self.first_ahead = Some(self.first_ahead.map_or(id, |first| first.min(id)));
-            }
-            deleted.push(rank - 1);
-            deleted.len() < deleted_max
-        });
-        if deleted.len() == deleted_max {
-            let last = turns.get(rank - 1).expect("it was just visited");
-            drop(turns);
-            turns = self.live_turns(log);
-            turns.visit(turns.partition_point(|turn| *turn <= last), usize::MAX, |turn| {
-                self.pending(turn.id).is_none_or(&mut visit)
+        let mut turns = self.turns.take().unwrap_or_else(|| {
+            // To sort them first would take twice the memory.
+            let mut turns = Ordered::new();
+            self.pending.visit(0, usize::MAX, |pending| {
+                let turn = self.turn_of(pending);
+                turns.insert_at(turns.partition_point(|other| *other < turn), turn);
+                true
             });
-        } else if !bugs::active(Bug::DeletedEntriesPassedAgain) {
-            deleted.into_iter().rev().for_each(|rank| _ = turns.remove_at(rank));
+            turns
+        });
+        let many = PENDING_PER_LOOKUP + self.pending.len() / PENDING_PER_LOOKUP;
+        let (mut rank, mut is_live) = (0, log.finder());
+        for deleted_max in [many, usize::MAX] {
+            let mut deleted = Vec::new();
+            turns.visit(rank, usize::MAX, |Turn { id, .. }| {
+                rank += 1;
+                if is_live(id) {
+                    return self.pending(id).is_none_or(&mut visit);
+                }
+                if id > log.last_id {
+                    self.first_ahead = Some(self.first_ahead.map_or(id, |first| first.min(id)));
+                }
+                deleted.push(rank - 1);
+                deleted.len() < deleted_max
+            });
+            if !bugs::active(Bug::DeletedEntriesPassedAgain) {
+                deleted.iter().rev().for_each(|rank| _ = turns.remove_at(*rank));
+                rank -= deleted.len();
+            }
+            if deleted.len() < deleted_max {
+                break;
+            }
+            // Those before `rank` are live, and stay.
+            self.sift(&mut turns, log);
         }
         self.turns = Some(turns);
     }
 
-    /// Passes all deleted entries at once, in the order of their ids: in that of their turns each would take a node of the log.
-    fn live_turns(&mut self, log: &Log) -> Ordered<Turn> {
+    /// Passes deleted entries in the order of their ids: in that of their turns each takes a node of the log.
+    fn sift(&mut self, turns: &mut Ordered<Turn>, log: &Log) {
+        if bugs::active(Bug::DeletedEntriesPassedAgain) {
+            return;
+        }
         let ahead = log.last_id.next().and_then(|id| self.next_pending(id));
         self.first_ahead = ahead.map(|pending| pending.id);
-        self.turns_of(log.finder_in_order())
-    }
-
-    /// Of the pending entries that are `wanted`, which is asked in the order of their ids.
-    fn turns_of(&self, mut wanted: impl FnMut(StreamId) -> bool) -> Ordered<Turn> {
-        // To sort them first would take twice the memory.
-        let mut turns = Ordered::new();
+        let mut may_be_live = log.sieve();
         self.pending.visit(0, usize::MAX, |pending| {
-            if wanted(pending.id) {
-                let turn = self.turn_of(pending);
-                turns.insert_at(turns.partition_point(|other| *other < turn), turn);
+            if !may_be_live(pending.id) {
+                remove_turn(turns, self.turn_of(pending));
             }
             true
         });
-        turns
     }
 
     #[cfg(test)]
@@ -363,10 +376,8 @@ impl Group {
     /// While it is still among the released ones, if it is one.
     fn forget_turn(&mut self, pending: Pending) {
         let turn = self.turn_of(pending);
-        let Some(turns) = &mut self.turns else { return };
-        let rank = turns.partition_point(|other| *other < turn);
-        if turns.get(rank) == Some(turn) {
-            turns.remove_at(rank);
+        if let Some(turns) = &mut self.turns {
+            remove_turn(turns, turn);
         }
     }
 

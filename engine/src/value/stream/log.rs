@@ -7,6 +7,9 @@ use crate::digest::Digest;
 use crate::memory::allocated;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+/// Of a node that is worth being gone through only once.
+const LONG_BYTES: usize = 16 << 10;
+
 /// How an entry's id is chosen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NewId {
@@ -328,7 +331,6 @@ impl Log {
 
     /// [`Self::contains`] for many ids: a long node is gone through only once.
     pub(crate) fn finder(&self) -> impl FnMut(StreamId) -> bool {
-        const LONG_BYTES: usize = 16 << 10;
         let mut live: BTreeMap<usize, Vec<StreamId>> = BTreeMap::new();
         move |id| {
             let Some(at) = self.node_of(id) else { return self.contains(id) };
@@ -341,11 +343,15 @@ impl Log {
         }
     }
 
-    /// [`Self::contains`] for ids that ascend: each node is gone through at most once.
-    pub(crate) fn finder_in_order(&self) -> impl FnMut(StreamId) -> bool {
+    /// For ids that ascend: false if the entry is not there. Each node is gone through at most once; long ones, which
+    /// may not be needed, are left to [`Self::finder`].
+    pub(crate) fn sieve(&self) -> impl FnMut(StreamId) -> bool {
         let mut current = None;
         move |id| {
             let Some(at) = self.node_of(id) else { return false };
+            if self.nodes[at].packed().byte_len() >= LONG_BYTES {
+                return true;
+            }
             current.take_if(|(node, _)| *node != at);
             let (_, entries) =
                 current.get_or_insert_with(|| (at, self.nodes[at].entries().peekable()));
