@@ -121,7 +121,7 @@ impl Service {
 
     async fn turn_for(&self, command: &Command) -> Result<Turn, Status> {
         self.check_leader()?;
-        Ok(self.turns.wait(command).await)
+        self.turns.wait(command).await.ok_or_else(|| self.failure(ProposeError::Busy))
     }
 
     async fn propose_in(

@@ -3,10 +3,14 @@
 
 use crate::core::metadata::Command;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::timeout;
 
 /// Of one kind. With 8 MB of users they take a tenth of a second.
 const TOGETHER_MAX: usize = 4;
+/// Well below the second after which an asker takes the leader for silent: else each turn would go to one who is about to leave.
+const WAIT_MAX: Duration = Duration::from_millis(500);
 
 /// A queue for each kind of change: a flood of settings does not keep an operator from locking its user out.
 #[derive(Clone)]
@@ -26,13 +30,14 @@ impl Turns {
         Self { rules: of(1), settings: of(TOGETHER_MAX), others: of(TOGETHER_MAX) }
     }
 
-    pub(crate) async fn wait(&self, command: &Command) -> Turn {
+    /// `None`: too many are waiting.
+    pub(crate) async fn wait(&self, command: &Command) -> Option<Turn> {
         let queue = match command {
             _ if command.adds_rules() => &self.rules,
             Command::SetSettings(_) => &self.settings,
             _ => &self.others,
         };
-        Arc::clone(queue).acquire_owned().await.expect("it is never closed")
+        timeout(WAIT_MAX, Arc::clone(queue).acquire_owned()).await.ok()?.ok()
     }
 }
 
@@ -40,23 +45,17 @@ impl Turns {
 mod tests {
     use super::*;
     use crate::core::metadata::command::{ChangeUsers, SetSettings};
-    use std::pin::pin;
-    use std::task::{Context, Poll, Waker};
 
-    #[test]
-    fn a_flood_of_settings_waits_and_holds_up_nothing_else() {
-        let turns = Turns::new();
-        let at_once = |command: Command| match pin!(turns.wait(&command))
-            .poll(&mut Context::from_waker(Waker::noop()))
-        {
-            Poll::Ready(turn) => Some(turn),
-            Poll::Pending => None,
-        };
-        let setting = || at_once(Command::SetSettings(SetSettings::default()));
-        let mut under_way: Vec<Turn> = (0..400).filter_map(|_| setting()).collect();
+    #[tokio::test]
+    async fn a_flood_of_settings_waits_and_holds_up_nothing_else() {
+        let (turns, setting) = (Turns::new(), Command::SetSettings(SetSettings::default()));
+        let mut under_way = Vec::new();
+        for _ in 0..=TOGETHER_MAX {
+            under_way.extend(turns.wait(&setting).await);
+        }
         assert_eq!(under_way.len(), TOGETHER_MAX);
-        assert!(at_once(Command::ChangeUsers(ChangeUsers::default())).is_some());
-        under_way.pop();
-        assert!(setting().is_some());
+        assert!(turns.wait(&Command::ChangeUsers(ChangeUsers::default())).await.is_some());
+        let (next, _) = tokio::join!(biased; turns.wait(&setting), async { drop(under_way) });
+        assert!(next.is_some());
     }
 }
