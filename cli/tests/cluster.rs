@@ -1,6 +1,6 @@
 //! Whole clusters of real processes: what a user sees first, and what must never go wrong.
 
-use crate::clusters::{options, run};
+use crate::clusters::{HOLDFAST, options, run, soon};
 use holdfast_chaos_tests::failover::{self, FailoverOptions};
 use holdfast_chaos_tests::harness::{Cluster, ClusterOptions};
 use holdfast_cli::client::Connection;
@@ -178,4 +178,35 @@ async fn doctor_tells_of_a_long_pause_and_of_a_restore_that_was_cut_off() {
         assert_eq!(found, [false, false, is_told]);
     }
     assert_eq!(found_after(&["SET", "holdfast:restoring", "x"]).await, [false, false, true]);
+}
+
+#[tokio::test]
+async fn processes_are_started_again_whatever_became_of_their_program_and_logs() {
+    use std::os::unix::fs::{PermissionsExt as _, symlink};
+    let root = tempfile::tempdir().unwrap();
+    let [data, link, new, mark] =
+        ["data", "holdfast", "new", "mark"].map(|it| root.path().join(it));
+    let script = format!("#!/bin/sh\ntouch {}\nexec {HOLDFAST} \"$@\"\n", mark.display());
+    std::fs::write(&new, script).unwrap();
+    std::fs::set_permissions(&new, std::fs::Permissions::from_mode(0o700)).unwrap();
+    symlink(HOLDFAST, &link).unwrap();
+    let options = ClusterOptions { binary: link.clone(), ..options(1, 1) };
+    let cluster = Cluster::start(&data, &options).await.unwrap();
+    let restart = async |what| {
+        let old = cluster.pid("proxy-1").unwrap();
+        cluster.signal("proxy-1", rustix::process::Signal::KILL).unwrap();
+        let is_new = || cluster.pid("proxy-1").is_some_and(|pid| pid != old);
+        soon(what, async || is_new() && cluster.access().is_serving().await).await;
+    };
+
+    std::fs::remove_file(&link).unwrap();
+    symlink(&new, &link).unwrap();
+    std::fs::remove_dir_all(data.join("logs")).unwrap();
+    restart("with a new build, and no folder for logs").await;
+    assert!(mark.exists() && data.join("logs/proxy-1.log").exists());
+
+    std::fs::remove_file(&link).unwrap();
+    std::fs::remove_dir_all(data.join("logs")).unwrap();
+    std::fs::write(data.join("logs"), "").unwrap();
+    restart("with no program, and no place for logs").await;
 }

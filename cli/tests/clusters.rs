@@ -7,6 +7,7 @@ use serde_json::Value;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
+use std::time::{Duration, Instant};
 
 /// The program that all processes of a cluster are.
 pub(crate) const HOLDFAST: &str = env!("CARGO_BIN_EXE_holdfast");
@@ -62,4 +63,13 @@ pub(crate) async fn refused(folder: &Path, words: &[&str]) -> String {
     let output = run(folder, words).await;
     assert_eq!(output.status.code(), Some(1), "{words:?} must fail");
     String::from_utf8(output.stderr).unwrap()
+}
+
+/// Waits for it, a minute at most.
+pub(crate) async fn soon(what: &str, mut holds: impl AsyncFnMut() -> bool) {
+    let begun = Instant::now();
+    while !holds().await {
+        assert!(begun.elapsed() < Duration::from_secs(60), "{what}");
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
 }

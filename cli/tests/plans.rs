@@ -2,23 +2,13 @@
 
 #![allow(clippy::unwrap_used)] // Helpers of tests are tests.
 
-use crate::clusters::{json, options, run};
+use crate::clusters::{json, options, run, soon};
 use crate::resharding::{client, order, pipeline};
 use crate::spares::until;
 use holdfast_chaos_tests::harness::Cluster;
 use holdfast_cli::client::Connection;
 use holdfast_proto::resp::reply::Value;
 use holdfast_proto::v1::{ReplicaRole, Topology};
-use std::time::{Duration, Instant};
-
-/// Sentinels hear of keys with heartbeats, and proxies of settings with the topology.
-async fn soon(what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    let begun = Instant::now();
-    while !holds().await {
-        assert!(begun.elapsed() < Duration::from_secs(60), "{what}");
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
-}
 
 async fn selects(client: &mut Connection, database: &str) -> bool {
     client.call(&["SELECT", database]).await.unwrap().is_ok()

@@ -17,12 +17,13 @@ use holdfast_consensus::log::engine::{RaftEngineOptions, RaftEngineStore};
 use holdfast_consensus::log::side_record::SideRecord;
 use holdfast_consensus::{LogError, LogStore as _};
 use holdfast_platform::config_file::to_hex;
+use holdfast_platform::folder_lock::FolderLock;
 use holdfast_platform::starts::{self, Start};
 use holdfast_platform::{clock, durable, random};
 use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::ShardId;
 use serde::{Deserialize, Serialize};
-use std::fs::{self, File, OpenOptions};
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -74,7 +75,7 @@ pub(crate) struct Identity {
 /// An open data directory; dropping it releases the lock.
 pub(crate) struct DataDir {
     pub(crate) path: PathBuf,
-    _lock: File,
+    _lock: FolderLock,
 }
 
 impl DataDir {
@@ -82,12 +83,9 @@ impl DataDir {
     pub(crate) fn open(path: &Path) -> Result<Self, DataDirError> {
         let io = |source| DataDirError::Io { path: path.to_owned(), source };
         fs::create_dir_all(path).map_err(io)?;
-        let lock = OpenOptions::new().create(true).append(true).open(path.join("lock"));
-        let lock = lock.map_err(io)?;
-        let operation = rustix::fs::FlockOperation::NonBlockingLockExclusive;
-        if rustix::fs::flock(&lock, operation).is_err() {
+        let Some(lock) = FolderLock::take(path).map_err(io)? else {
             return Err(DataDirError::InUse(path.to_owned()));
-        }
+        };
         let dir = Self { path: path.to_owned(), _lock: lock };
         // It would be removed as that of a shard which is elsewhere now.
         if SideRecord::groups(&dir.raft_dir()).contains(&ShardId::METADATA)

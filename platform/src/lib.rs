@@ -17,6 +17,7 @@ pub mod config_file;
 pub mod door;
 pub mod durable;
 pub mod faults;
+pub mod folder_lock;
 pub mod handshakes;
 pub mod http;
 mod intake;

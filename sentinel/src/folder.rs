@@ -25,12 +25,12 @@ use holdfast_consensus::log::{LOG_OPENED, data_after_checkpoint, newest_data};
 use holdfast_consensus::{CheckpointMeta, HardState, LogError, LogStore, LogWrite, StoredState};
 use holdfast_platform::config_file::Hex;
 use holdfast_platform::durable;
+use holdfast_platform::folder_lock::FolderLock;
 use holdfast_platform::starts::{self, Start};
 use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{LogIndex, RaftId, ShardId, Term};
 use holdfast_proto::v1;
 use holdfast_proto::v1::SentinelStanding as Standing;
-use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 
 use crate::config::Config;
@@ -71,7 +71,7 @@ pub(crate) struct Folder {
     dir: PathBuf,
     owner: Owner,
     cipher: Cipher,
-    _lock: File,
+    _lock: FolderLock,
 }
 
 /// What a member goes on from.
@@ -122,8 +122,8 @@ impl Folder {
         // Other users' processes may have their folders beside this one.
         dir.parent().map_or(Ok(()), fs::create_dir_all).with_context(named)?;
         fs::DirBuilder::new().recursive(true).mode(0o700).create(&dir).with_context(named)?;
-        let lock = File::create(dir.join("lock")).with_context(named)?;
-        flock(&lock, FlockOperation::NonBlockingLockExclusive)
+        let lock = FolderLock::take(&dir)
+            .with_context(named)?
             .with_context(|| format!("{} is used by another process", dir.display()))?;
         let (identity, log) = (dir.join(IDENTITY), dir.join(LOG));
         anyhow::ensure!(

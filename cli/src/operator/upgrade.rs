@@ -55,6 +55,10 @@ pub(super) async fn run(args: &UpgradeArgs, cluster: &ClusterArgs) -> anyhow::Re
     leave_out_removed(&mut processes, &topology);
     if args.restart.is_none() {
         processes.iter().try_for_each(Process::check_program).context("nothing is restarted")?;
+        let (_, program) = processes[0].under_up()?;
+        if std::fs::canonicalize(&program).ok() != std::env::current_exe().ok() {
+            eprintln!("`up` starts {program}, which is not the program that you have called");
+        }
     }
     for process in &processes {
         let (began, name, before) =

@@ -16,6 +16,7 @@ use crate::deployment::{configs, files};
 use crate::output::say;
 use anyhow::{Context, bail};
 use holdfast_platform::clock;
+use holdfast_platform::folder_lock::FolderLock;
 use holdfast_platform::mtls::Mode;
 use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::v1;
@@ -334,14 +335,26 @@ fn make_socket_folder(data_dir: &Path) -> anyhow::Result<PathBuf> {
     made.with_context(|| format!("create {}", folder.display())).map(|()| folder)
 }
 
-/// One `up` per data folder at a time.
+/// One `up` per data folder at a time. The folder itself is locked by the operator's commands.
 fn lock(data_dir: &Path) -> anyhow::Result<File> {
     let path = data_dir.join("lock");
+    if !path.exists() && is_running(data_dir) {
+        bail!("another `holdfast up` is running with {}", data_dir.display());
+    }
     let file = File::create(&path).with_context(|| format!("create {}", path.display()))?;
     if flock(&file, FlockOperation::NonBlockingLockExclusive).is_err() {
         bail!("another `holdfast up` is running with {}", data_dir.display());
     }
     Ok(file)
+}
+
+/// Whether an `up` runs there. If its lock was taken for a stale one and deleted, those of its processes tell.
+fn is_running(data_dir: &Path) -> bool {
+    if let Ok(lock) = File::open(data_dir.join("lock")) {
+        return flock(&lock, FlockOperation::NonBlockingLockShared).is_err();
+    }
+    let inside = std::fs::read_dir(data_dir).into_iter().flatten().flatten();
+    inside.map(|entry| entry.path()).any(|path| path.is_dir() && FolderLock::is_held(&path))
 }
 
 /// The folder that this one was copied from, if the same cluster runs there. The last start's configuration names it.
@@ -351,10 +364,9 @@ fn running_original(data_dir: &Path) -> Option<PathBuf> {
         Some(text.parse::<toml::Table>().ok()?.get(key)?.as_str()?.to_owned())
     };
     let original = Path::new(&configured(data_dir, "data-dir")?).parent()?.canonicalize().ok()?;
-    let lock = File::open(original.join("lock")).ok()?;
     (original != data_dir
         && configured(&original, "cluster-id") == configured(data_dir, "cluster-id")
-        && flock(&lock, FlockOperation::NonBlockingLockShared).is_err())
+        && is_running(&original))
     .then_some(original)
 }
 
@@ -432,6 +444,19 @@ fn announce(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_second_up_is_refused_though_the_lock_was_deleted() {
+        let root = tempfile::tempdir().unwrap();
+        let (root, node) = (root.path(), root.path().join("node-1"));
+        let _first = lock(root).unwrap();
+        std::fs::create_dir(&node).unwrap();
+        let _runs = FolderLock::take(&node).unwrap().unwrap();
+        for folder in [root, &node] {
+            std::fs::remove_file(folder.join("lock")).unwrap();
+        }
+        assert!(lock(root).is_err() && lock(root).is_err());
+    }
 
     #[test]
     fn a_copy_is_known_while_its_original_runs() {

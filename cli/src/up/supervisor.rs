@@ -1,10 +1,12 @@
 //! Runs the cluster's processes and starts each again when it dies.
 
+use super::status_line::show;
 use anyhow::Context;
 use holdfast_platform::socket::FOLDER_VARIABLE;
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs::{File, OpenOptions};
-use std::io::{Read, Seek, SeekFrom};
+use std::io::{self, Read, Seek, SeekFrom};
+use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::OnceLock;
@@ -70,29 +72,52 @@ impl Process {
     }
 
     fn spawn(&mut self) -> anyhow::Result<()> {
+        let program = program()?;
+        let log = self.open_log().inspect_err(|error| {
+            show(format_args!(
+                "holdfast: {} runs without {}: {error}\n",
+                self.name,
+                self.log.display()
+            ));
+        });
+        let output =
+            || log.iter().flat_map(File::try_clone).next().map_or_else(Stdio::null, Stdio::from);
+        let run = |file: &Path| {
+            Command::new(file)
+                .arg0(program)
+                .arg(self.role)
+                .arg("--config")
+                .arg(&self.config)
+                .arg("--end-with-parent")
+                .envs(self.sockets.iter().map(|folder| (FOLDER_VARIABLE, folder)))
+                .stdin(Stdio::null())
+                .stdout(output())
+                .stderr(output())
+                .spawn()
+        };
+        let child = run(program).or_else(|error| {
+            if error.kind() != io::ErrorKind::NotFound {
+                return Err(error);
+            }
+            let (name, program) = (&self.name, program.display());
+            show(format_args!(
+                "holdfast: {program} is gone; {name} runs the build of `up` itself\n"
+            ));
+            run(Path::new("/proc/self/exe"))
+        });
+        let child = child.with_context(|| format!("start {}", self.name))?;
+        self.state = State::Running { child, since: Instant::now() };
+        Ok(())
+    }
+
+    fn open_log(&self) -> io::Result<File> {
         if self.log.metadata().is_ok_and(|log| log.len() > LOG_BYTES_MAX) {
             // Or it goes on in the same one.
             let _ = std::fs::rename(&self.log, self.log.with_extension("log.1"));
         }
-        let log = OpenOptions::new()
-            .create(true)
-            .append(true)
-            .open(&self.log)
-            .with_context(|| format!("open {}", self.log.display()))?;
-        let program = program()?;
-        let child = Command::new(program)
-            .arg(self.role)
-            .arg("--config")
-            .arg(&self.config)
-            .arg("--end-with-parent")
-            .envs(self.sockets.iter().map(|folder| (FOLDER_VARIABLE, folder)))
-            .stdin(Stdio::null())
-            .stdout(log.try_clone()?)
-            .stderr(log)
-            .spawn()
-            .with_context(|| format!("start {}", self.name))?;
-        self.state = State::Running { child, since: Instant::now() };
-        Ok(())
+        // Mostly it is there. Not the folders above it: their disk may be gone.
+        let _ = self.log.parent().map(std::fs::create_dir);
+        OpenOptions::new().create(true).append(true).open(&self.log)
     }
 
     pub(crate) fn pid(&self) -> Option<u32> {
@@ -123,9 +148,9 @@ impl Process {
             }
             State::Waiting { until } if now >= *until => {
                 self.restarts += 1;
-                // The program may be missing while it is replaced; that must not end the other processes.
+                // The program may not run while it is replaced; that must not end the other processes.
                 if let Err(error) = self.spawn() {
-                    super::status_line::show(format_args!("holdfast: {error:#}\n"));
+                    show(format_args!("holdfast: {error:#}\n"));
                     self.state = State::Waiting { until: now + RESTART_PAUSE_MAX };
                 }
                 Ok(None)
@@ -178,13 +203,21 @@ fn last_lines(log: &Path) -> String {
     lines[lines.len().saturating_sub(3)..].join("\n")
 }
 
-/// This program's file, as it was called at the start: once it is replaced (a new build), the system only
-/// says that it was deleted, and a process that died could not be started again.
+/// This program, as it was called at the start: a new build replaces the file, or a link on the way to it. The system
+/// only knows the old file.
 fn program() -> anyhow::Result<&'static Path> {
     static PROGRAM: OnceLock<PathBuf> = OnceLock::new();
     if let Some(program) = PROGRAM.get() {
         return Ok(program);
     }
-    let program = std::env::current_exe().context("find this program")?;
-    Ok(PROGRAM.get_or_init(|| program))
+    let file = std::env::current_exe().context("find this program")?;
+    let name = PathBuf::from(std::env::args_os().next().unwrap_or_default());
+    let search = std::env::var_os("PATH").unwrap_or_default();
+    let places = match name.components().count() {
+        1 => std::env::split_paths(&search).map(|folder| folder.join(&name)).collect(),
+        _ => vec![name],
+    };
+    let mut places = places.iter().flat_map(std::path::absolute);
+    let called = places.find(|place| place.canonicalize().is_ok_and(|it| it == file));
+    Ok(PROGRAM.get_or_init(|| called.unwrap_or(file)))
 }
