@@ -76,6 +76,7 @@
 //! | 30 | what compiling holds, with locals and words, is bounded by `script-memory-max`; for `loadstring` by a quarter of what the script may hold |
 //! | 31 | a transaction that begins with `SET … IFEQ` of a mark of an import is executed only if that holds; after `SWAPDB` or a flush, the keys that can end a wait are looked at one by one, before others |
 //! | 32 | what a record spends on waiters counts those of every kind that are run in vain, and the names of groups and consumers in each of their streams; the end of a move runs no readers of groups, but leaves them over |
+//! | 33 | the target of a move holds each key once, and not the stream that it came in; installing it counts as one change |
 //!
 //! What gave a state that a checkpoint refused or did not keep, or held a process for minutes, may be mended for all levels:
 //! replicas did not stay equal there with any build. So was what a script paid for the errors that its interpreter had kept,
@@ -88,7 +89,7 @@ use holdfast_proto::command::CommandSpec;
 use std::sync::OnceLock;
 
 /// The highest level that this build knows.
-pub const LEVEL: u16 = 32;
+pub const LEVEL: u16 = 33;
 
 /// Of a shard without entries.
 pub(crate) const FIRST: u16 = 1;

@@ -32,8 +32,8 @@ pub(crate) const PERIOD: Duration = Duration::from_millis(300);
 pub(crate) const LOOKS_UNTIL_HUNG: u64 = 10;
 /// The longest commands read or write all data of the shard. The slowest manage this much per second.
 const BYTES_PER_S: u64 = 32 * 1024 * 1024;
-/// One record installs all that a move has staged, and one reads its longest value. The stream is far more compact
-/// than the data, and to end this would help nobody: the move is decided.
+/// One record installs all that a move has staged, and one reads its longest value. A stream can be far more compact
+/// than its data, and to end this would help nobody: the move is decided.
 const STAGED_BYTES_PER_S: u64 = 1024 * 1024;
 const AT_LEAST: Duration = Duration::from_secs(4);
 /// A script's budget ends it after some seconds.

@@ -23,6 +23,10 @@ const LONG_NAMES_BYTES_MAX: usize = 128 << 20;
 const LONG_NAME_BYTES: usize = 1024;
 /// A value that takes this much memory and changes again and again would only be sent in vain before the slots are frozen.
 const LARGE_BYTES: usize = 8 << 20;
+/// The target is told at once to drop a key that is removed, or that changes and takes this much more than its name;
+const WITHDRAWN_BYTES: usize = 1024;
+/// unless this much waits to be fetched.
+const WITHDRAWALS_BYTES_MAX: usize = 16 << 20;
 
 /// Of the scripts that came with EVAL so much goes with a move, and as much of those of SCRIPT LOAD: the target holds it twice.
 const SCRIPTS_BYTES_MAX: usize = 2 << 20;
@@ -162,20 +166,36 @@ impl Export {
             return;
         }
         let name = (db, key.into());
-        if self.busy.contains(&name) || change != Change::Made && find(data, key).is_none() {
+        let entry = find(data, key);
+        if self.busy.contains(&name) || change != Change::Made && entry.is_none() {
             return;
         }
+        // Else the target might get what takes this value's place, under any name, while it still has this one.
+        let withdraws = self.pending() < WITHDRAWALS_BYTES_MAX
+            && match change {
+                Change::Made => false,
+                Change::Altered => entry.is_some_and(|it| {
+                    it.own_memory() + it.accounted() >= WITHDRAWN_BYTES + 2 * key.len()
+                }),
+                Change::Removed => true,
+            };
         let long_bytes = key.len().saturating_sub(LONG_NAME_BYTES);
-        match self.changed.entry(name) {
+        let mut owed = match self.changed.entry(name) {
             Vacant(place) => {
-                place.insert(Owed { again: false, is_new: change == Change::Made });
                 self.long_names_bytes += long_bytes;
+                place.insert_entry(Owed { again: false, is_new: change == Change::Made })
             }
-            Occupied(owed) if owed.get().is_new && change == Change::Removed => {
-                owed.remove();
-                self.long_names_bytes -= long_bytes;
+            Occupied(mut owed) => {
+                owed.get_mut().again = true;
+                owed
             }
-            Occupied(owed) => owed.into_mut().again = true,
+        };
+        if withdraws && !std::mem::replace(&mut owed.get_mut().is_new, true) {
+            self.writer.deleted(db, key);
+        }
+        if owed.get().is_new && change == Change::Removed {
+            owed.remove();
+            self.long_names_bytes -= long_bytes;
         }
     }
 

@@ -1,6 +1,7 @@
 //! The target's side: the stream is *staged* beside the data, where no command, expiry or eviction sees it, and
 //! installed at once when the move is committed.
 
+use super::staged::{self, StagedKeys};
 use super::stream::{self, Item};
 use super::{Move, MoveError};
 use crate::checkpoint::LoadError;
@@ -26,8 +27,14 @@ pub(super) struct Import {
     pub(super) of: Move,
     /// By which the stream's times became this shard's.
     pub(super) clock_ahead_ms: i64,
-    /// As it came: for checkpoints.
+    /// As it came, without the items that went into `keys`: for checkpoints.
     pub(super) stream: Vec<u8>,
+    /// Of all that came.
+    pub(super) len: u64,
+    /// `None` if it began below [`staged::LEVEL`]: they are among the `items`.
+    pub(super) keys: Option<StagedKeys>,
+    /// The key of the item that is not whole yet has left `keys`.
+    has_made_way: bool,
     pub(super) crc: crc32fast::Hasher,
     /// The stream is whole.
     pub(super) sealed: bool,
@@ -39,14 +46,52 @@ pub(super) struct Import {
 }
 
 impl Import {
-    pub(super) fn new(of: Move, clock_ahead_ms: i64) -> Self {
-        let (stream, crc, items, large) = Default::default();
-        Self { of, clock_ahead_ms, stream, crc, sealed: false, items, read: 0, large }
+    pub(super) fn new(of: Move, clock_ahead_ms: i64, keys: Option<StagedKeys>) -> Self {
+        let (stream, len, has_made_way, crc, sealed, items, read, large) = Default::default();
+        Self {
+            of,
+            clock_ahead_ms,
+            stream,
+            len,
+            keys,
+            has_made_way,
+            crc,
+            sealed,
+            items,
+            read,
+            large,
+        }
     }
 
     pub(super) fn append(&mut self, data: &[u8], cfg: &EngineConfig) -> Result<(), LoadError> {
         self.stream.extend_from_slice(data);
+        self.len += data.len() as u64;
         self.crc.update(data);
+        let Some(keys) = &mut self.keys else { return self.read_in_order(cfg) };
+        let mut at = self.read;
+        while let Some((item, len)) = stream::read(&self.stream[at..], cfg, self.clock_ahead_ms)? {
+            if let Some(other) = keys.take(item) {
+                self.items.push(other);
+                self.stream.copy_within(at..at + len, self.read);
+                self.read += len;
+            }
+            (at, self.has_made_way) = (at + len, false);
+        }
+        self.stream.drain(self.read..at);
+        if self.stream.capacity() / 4 > self.stream.len() + data.len() {
+            self.stream.shrink_to_fit();
+        }
+        // A long value must not be there a third time when it is read.
+        if !self.has_made_way
+            && let Some((db, key)) = stream::name(&self.stream[self.read..], cfg)
+        {
+            keys.remove(db, &key);
+            self.has_made_way = true;
+        }
+        Ok(())
+    }
+
+    fn read_in_order(&mut self, cfg: &EngineConfig) -> Result<(), LoadError> {
         loop {
             let rest = &self.stream[self.read..];
             if !self.large.is_empty()
@@ -72,16 +117,18 @@ impl Import {
 
     #[cfg(test)]
     pub(super) fn values(&self) -> impl Iterator<Item = &crate::entry::Entry> {
-        self.items
-            .iter()
+        let in_order = self.items.iter();
+        in_order
             .filter_map(|item| if let Item::Key(_, it) = item { Some(it) } else { None })
+            .chain(self.keys.iter().flat_map(StagedKeys::iter).map(|(_, entry)| entry))
     }
 }
 
 impl Engine {
-    /// The length of the stream that is staged. [`Engine::memory_used`] does not count it.
+    /// About what is staged. [`Engine::memory_used`] does not count it.
     pub fn staged_bytes(&self) -> usize {
-        self.migration.import.as_ref().map_or(0, |import| import.stream.len())
+        let Some(import) = &self.migration.import else { return 0 };
+        import.stream.len() + import.keys.as_ref().map_or(0, StagedKeys::memory)
     }
 
     /// Of the waiters of frozen slots.
@@ -110,10 +157,11 @@ impl Engine {
             return Err(MoveError::Early);
         }
         let of = Move::of(step);
-        self.migration.import.get_or_insert_with(|| Import::new(of, ahead_ms));
+        let keys = (self.space.level >= staged::LEVEL).then(StagedKeys::default);
+        self.migration.import.get_or_insert_with(|| Import::new(of, ahead_ms, keys));
         // Once it is sealed the move may be committed: no piece that comes twice may cost what is staged.
         let import = self.migration.import.take_if(|import| {
-            let is_next = !import.sealed && import.stream.len() as u64 == piece.offset;
+            let is_next = !import.sealed && import.len == piece.offset;
             is_next && import.of == of && import.clock_ahead_ms == ahead_ms
         });
         let mut import = import.ok_or(MoveError::Interrupted)?;
@@ -133,7 +181,7 @@ impl Engine {
 
     pub(super) fn install(&mut self, import: Import, out: &mut Outcomes) {
         let clock_set_ms = self.space.clock_ahead_ms - import.clock_ahead_ms;
-        for item in import.items {
+        for item in import.keys.into_iter().flat_map(StagedKeys::into_items).chain(import.items) {
             match item {
                 Item::Key(db, mut entry) => {
                     if let Some(at) = entry.expire_at().filter(|at| at.is_moment()) {

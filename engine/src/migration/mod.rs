@@ -9,6 +9,7 @@ mod export;
 mod gate;
 mod import;
 mod section;
+mod staged;
 mod steps;
 mod stream;
 #[cfg(test)]

@@ -2,6 +2,7 @@
 //! are what they were before slots could move.
 
 use super::import::Import;
+use super::staged::StagedKeys;
 use super::{Frozen, Migration, Move};
 use crate::checkpoint::LoadError;
 use crate::checkpoint::sections::{Section, write_waiter};
@@ -13,6 +14,9 @@ use holdfast_proto::migration::SlotSet;
 use holdfast_proto::placement::Placement;
 use holdfast_proto::v1;
 
+/// Beside the bit that says that a stream is sealed: its keys are written by themselves.
+const KEYS_APART: u8 = 2;
+
 impl Migration {
     pub(crate) fn is_unused(&self) -> bool {
         self.settled == 0 && self.frozen.is_none() && self.import.is_none()
@@ -22,7 +26,13 @@ impl Migration {
         self.write_but_stream(out);
         if let Some(import) = &self.import {
             // With what follows in the head, or those few bytes would double the buffer.
-            out.reserve(import.stream.len() + import.stream.len() / 16);
+            let keys_bytes = import.keys.as_ref().map_or(0, StagedKeys::memory);
+            let bytes = (import.stream.len() + keys_bytes).min(import.len as usize);
+            out.reserve(bytes + bytes / 16);
+            if let Some(keys) = &import.keys {
+                length(import.crc.clone().finalize().into(), out);
+                keys.write(out);
+            }
             plain_string(&import.stream, out);
         }
         self.write_rules(out);
@@ -65,7 +75,10 @@ impl Migration {
         write_move(self.import.as_ref().map(|import| import.of), out);
         if let Some(import) = &self.import {
             length(import.clock_ahead_ms as u64, out);
-            out.push(import.sealed.into());
+            out.push(u8::from(import.sealed) | if import.keys.is_some() { KEYS_APART } else { 0 });
+            if import.keys.is_some() {
+                length(import.len, out);
+            }
         }
     }
 
@@ -81,9 +94,7 @@ impl Migration {
             state.frozen = Some(Frozen::new(of, at_ms, waiters));
         }
         if let Some(of) = read_move(&mut input)? {
-            let import = state.import.insert(Import::new(of, input.number()? as i64));
-            import.sealed = input.0.byte()? != 0;
-            import.append(input.0.string()?, cfg)?;
+            state.import = Some(read_import(of, &mut input, cfg)?);
         }
         if input.0.source.remaining() > Some(0) {
             let rules = Placement::parse(&String::from_utf8_lossy(input.0.string()?));
@@ -91,6 +102,22 @@ impl Migration {
         }
         Ok(state)
     }
+}
+
+fn read_import(of: Move, input: &mut Section<'_>, cfg: &EngineConfig) -> Result<Import, LoadError> {
+    let (clock_ahead_ms, flags) = (input.number()? as i64, input.0.byte()?);
+    let (mut whole, mut keys) = (None, None);
+    if flags & KEYS_APART != 0 {
+        whole = Some((input.number()?, input.number()? as u32));
+        keys = Some(StagedKeys::read(input.0.string()?, cfg)?);
+    }
+    let mut import = Import::new(of, clock_ahead_ms, keys);
+    import.sealed = flags & !KEYS_APART != 0;
+    import.append(input.0.string()?, cfg)?;
+    if let Some((len, crc)) = whole {
+        (import.len, import.crc) = (len, crc32fast::Hasher::new_with_initial_len(crc, len));
+    }
+    Ok(import)
 }
 
 fn write_move(of: Option<Move>, out: &mut Vec<u8>) {

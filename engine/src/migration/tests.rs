@@ -29,13 +29,14 @@ fn step(action: Action) -> v1::MoveStep {
 struct Shard {
     engine: Engine,
     time_ms: u64,
+    level: u16,
     out: Outcomes,
 }
 
 impl Shard {
     fn new(hash_seed: u64) -> Self {
         let engine = Engine::new(EngineConfig { hash_seed, ..EngineConfig::default() });
-        Self { engine, time_ms: 1_700_000_000_000, out: Outcomes::new() }
+        Self { engine, time_ms: 1_700_000_000_000, level: LEVEL, out: Outcomes::new() }
     }
 
     fn apply(&mut self, op: RecordOp, worker: WorkerId, slot: Slot, body: &[u8]) {
@@ -53,7 +54,7 @@ impl Shard {
             body_len: 0,
         };
         let batch =
-            BatchHeader { level: LEVEL, count: 1, time_ms: self.time_ms, seed: 1, grow_to: 0 };
+            BatchHeader { level: self.level, count: 1, time_ms: self.time_ms, seed: 1, grow_to: 0 };
         self.out.clear();
         self.engine.apply(&batch, 0, &header, body, &mut self.out);
     }
@@ -402,20 +403,22 @@ fn long_names_that_pile_up_end_the_copy() {
 }
 
 #[test]
-fn long_names_are_held_twice_by_the_target_and_once_by_the_source() {
+fn long_names_are_held_once_by_the_target_and_the_source() {
     use crate::engine::tests::heap::peak_of;
     let (mut pair, name, value) = (Pair::with(&[]), "n".repeat(440_000), "v".repeat(70_000));
     (0..64).for_each(|number| pair.write(&[&format!("SET {{m}}{number}{name} {value}")]));
     pair.piece_len = 1 << 20;
     let peak = peak_of(|| pair.seal().unwrap());
-    let stream = &pair.target.engine.migration.import.as_ref().unwrap().stream;
-    assert!(peak < stream.capacity() + stream.len() * 3 / 2, "{peak}");
+    let len = pair.target.engine.migration.import.as_ref().unwrap().len;
+    assert!(peak < len as usize * 3 / 2, "{peak}");
     assert!(peak_of(|| pair.source.settle(1, false)) < 16 << 20);
 }
 
 #[test]
 fn names_that_come_and_go_do_not_travel() {
     let mut pair = Pair::with(&["SET {m}a 1"]);
+    // It keeps all that comes.
+    pair.target.level = 32;
     pair.copy();
     pair.write(&["SADD {m}brief 1", "SREM {m}brief 1", "HDEL {m}brief f"]);
     pair.write(&["SET {m}brief2 1", "DEL {m}brief2 {m}brief3"]);
@@ -492,7 +495,7 @@ fn a_large_value_that_keeps_changing_travels_twice_and_is_held_once() {
     let len = pair.source.run("STRLEN {m}a");
     pair.seal().unwrap();
     let import = pair.target.engine.migration.import.as_ref().unwrap();
-    assert_eq!(import.stream.len() / LEN, 2);
+    assert_eq!((import.len as usize / LEN, import.stream.capacity() / LEN), (2, 0));
     assert_eq!(
         import.values().filter(|entry| entry.own_memory() + entry.accounted() >= LEN).count(),
         1
@@ -501,9 +504,58 @@ fn a_large_value_that_keeps_changing_travels_twice_and_is_held_once() {
     let mut slice = Vec::new();
     pair.target.engine.checkpoint_begin();
     pair.target.engine.checkpoint_step(1, &mut slice);
-    assert_eq!(slice.capacity() / LEN, 2);
+    assert_eq!(slice.capacity() / LEN, 1);
     pair.commit();
     assert_eq!(pair.target.run("STRLEN {m}a"), len);
+}
+
+#[test]
+fn small_keys_that_are_sent_again_and_again_are_held_once() {
+    for (level, times) in [(32, 3), (LEVEL, 1)] {
+        let mut pair = Pair::with(&[]);
+        (pair.target.level, pair.piece_len) = (level, 7000);
+        let fill = |pair: &mut Pair, with: &str| {
+            (0..100)
+                .for_each(|key| pair.write(&[&format!("SET {{m}}{key} {}", with.repeat(1000))]));
+        };
+        fill(&mut pair, "a");
+        while !pair.piece.caught_up {
+            pair.carry().unwrap();
+            pair.target.restart();
+            (0..100).for_each(|key| pair.write(&[&format!("EXPIRE {{m}}{key} 99")]));
+        }
+        fill(&mut pair, "b");
+        pair.write(&["DEL {m}7"]);
+        // A move ends as it has begun.
+        pair.target.level = LEVEL;
+        pair.seal().unwrap();
+        let import = pair.target.engine.migration.import.as_ref().unwrap();
+        assert_eq!((import.values().count() + 50) / 100, times);
+        assert_eq!(pair.target.engine.staged_bytes() / 99_000, times);
+        pair.commit();
+        assert_eq!(pair.target.engine.key_count(0), 99);
+        assert_eq!(pair.target.run("GETRANGE {m}0 0 1"), "$2 bb");
+    }
+}
+
+#[test]
+fn a_value_leaves_the_target_before_what_takes_its_place_arrives() {
+    const LEN: usize = 100_000;
+    let grow = format!("SETRANGE {{m}}a {LEN} x");
+    for commands in [&["RENAME {m}z {m}a"][..], &["SET {m}z short", &grow]] {
+        let mut pair = Pair::with(&[&format!("SETRANGE {{m}}z {LEN} x")]);
+        pair.piece_len = 1000;
+        pair.copy();
+        pair.write(commands);
+        pair.source.take(&step(FREEZE)).unwrap();
+        while !pair.piece.last {
+            pair.carry().unwrap();
+            assert!(pair.target.engine.staged_bytes() < LEN * 3 / 2, "{commands:?}");
+        }
+        pair.commit();
+        assert_eq!(pair.target.engine.key_count(0), commands.len() as u64);
+        assert_eq!(pair.target.run("STRLEN {m}a"), ":100001");
+    }
 }
 
 #[test]

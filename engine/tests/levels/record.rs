@@ -50,18 +50,7 @@ pub(super) fn write(folder: &Path) {
 }
 
 pub(super) fn record(seed: u64, commands: usize) -> (Recording, Checkpoint) {
-    let mut primary = Primary {
-        replica: Replica::new(),
-        rng: Rng::new(seed),
-        families: families("", |_| true),
-        scripts: SCRIPTS.split("\n----\n").filter(|s| !s.trim().is_empty()).collect(),
-        time_ms: TIME_MS,
-        seqs: [0; WORKERS],
-        records: Vec::new(),
-        count: 0,
-        grow_to: 0,
-        log: Recording::default(),
-    };
+    let mut primary = Primary::new(seed);
     primary.delete_long_names();
     primary.overrun();
     primary.unpack();
@@ -81,6 +70,7 @@ pub(super) fn record(seed: u64, commands: usize) -> (Recording, Checkpoint) {
         }
         if number == commands / 2 {
             primary.end_entry();
+            primary.stage();
             primary.move_slots(Action::Freeze(v1::FreezeSlots {}), 0);
             let (at, answers) = (primary.log.bytes.len(), primary.replica.answers);
             checkpoint = Some(Checkpoint { file: primary.replica.checkpoint(), at, answers });
@@ -107,6 +97,21 @@ struct Primary {
 }
 
 impl Primary {
+    fn new(seed: u64) -> Self {
+        Self {
+            replica: Replica::new(),
+            rng: Rng::new(seed),
+            families: families("", |_| true),
+            scripts: SCRIPTS.split("\n----\n").filter(|s| !s.trim().is_empty()).collect(),
+            time_ms: TIME_MS,
+            seqs: [0; WORKERS],
+            records: Vec::new(),
+            count: 0,
+            grow_to: 0,
+            log: Recording::default(),
+        }
+    }
+
     fn next_command(&mut self) {
         let (op, body) = match self.rng.below(20) {
             0 => (RecordOp::Exec, self.transaction()),
@@ -195,6 +200,31 @@ impl Primary {
             self.add_of_client(RecordOp::Command, encoded(&args));
         }
         self.end_entry();
+    }
+
+    /// Keys come in, some of them twice, and the last one only in part. They are installed when the move is settled.
+    fn stage(&mut self) {
+        let mut source = Self::new(0);
+        let (step, mut offset) = (v1::MoveStep { id: 1, ..Default::default() }, 0);
+        for commands in [
+            &["SET {06S}new 1", "SET {06S}gone 1", "HSETEX {06S}dated EX 999 FIELDS 1 f v"][..],
+            &["PEXPIRE {06S}new 999999", "DEL {06S}gone", "SET {06S}zero 0"],
+        ] {
+            for command in commands {
+                let args = command.split(' ').map(Vec::from).collect();
+                source.add_of_client(RecordOp::Command, encoded(&args));
+            }
+            source.end_entry();
+            let fetch = v1::FetchPiece {
+                offset,
+                len_max: if offset == 0 { 999 } else { 60 },
+                libraries: false,
+            };
+            let piece = source.replica.engine.export(self.time_ms, &step, &fetch).unwrap();
+            offset += piece.data.len() as u64;
+            self.move_slots(Action::Stage(piece), 0);
+        }
+        assert!(self.replica.engine.staged_bytes() > 0);
     }
 
     fn move_slots(&mut self, action: Action, slots_epoch: u64) {
