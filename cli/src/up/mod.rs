@@ -153,7 +153,7 @@ pub(crate) fn run(args: &UpArgs) -> anyhow::Result<()> {
     // An empty one is a variable that was not set, not the wish to let everybody in.
     let password = args.password.clone().filter(|password| !password.is_empty());
     let args = UpArgs { data_dir: data_dir.clone(), password, ..args.clone() };
-    let _lock = lock(&data_dir)?;
+    let _lock = lock(&data_dir, Duration::from_secs(15))?;
     if let Some(original) = running_original(&data_dir) {
         bail!(
             "{} is a copy of {}, which runs: its sentinels and proxies would use that one's nodes. Stop that one, or \
@@ -336,25 +336,37 @@ fn make_socket_folder(data_dir: &Path) -> anyhow::Result<PathBuf> {
 }
 
 /// One `up` per data folder at a time. The folder itself is locked by the operator's commands.
-fn lock(data_dir: &Path) -> anyhow::Result<File> {
+/// The processes of one that was killed get `patience` to end.
+fn lock(data_dir: &Path, patience: Duration) -> anyhow::Result<File> {
     let path = data_dir.join("lock");
-    if !path.exists() && is_running(data_dir) {
-        bail!("another `holdfast up` is running with {}", data_dir.display());
-    }
     let file = File::create(&path).with_context(|| format!("create {}", path.display()))?;
     if flock(&file, FlockOperation::NonBlockingLockExclusive).is_err() {
         bail!("another `holdfast up` is running with {}", data_dir.display());
     }
+    // The file may have been taken for a stale one, and deleted.
+    let began = Instant::now();
+    while let Some(folder) = folder_in_use(data_dir) {
+        if began.elapsed() >= patience {
+            bail!("{} is in use: is another `holdfast up` running?", folder.display());
+        }
+        // They are not our children, and a wait for a lock has no limit.
+        std::thread::sleep(Duration::from_millis(20));
+    }
     Ok(file)
 }
 
-/// Whether an `up` runs there. If its lock was taken for a stale one and deleted, those of its processes tell.
+/// Of a node or sentinel that runs.
+fn folder_in_use(data_dir: &Path) -> Option<PathBuf> {
+    let mut inside = std::fs::read_dir(data_dir).ok()?.flatten().map(|entry| entry.path());
+    inside.find(|path| {
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        (name.starts_with("node-") || name.starts_with("sentinel-")) && FolderLock::is_held(path)
+    })
+}
+
 fn is_running(data_dir: &Path) -> bool {
-    if let Ok(lock) = File::open(data_dir.join("lock")) {
-        return flock(&lock, FlockOperation::NonBlockingLockShared).is_err();
-    }
-    let inside = std::fs::read_dir(data_dir).into_iter().flatten().flatten();
-    inside.map(|entry| entry.path()).any(|path| path.is_dir() && FolderLock::is_held(&path))
+    let is_held = |lock| flock(lock, FlockOperation::NonBlockingLockShared).is_err();
+    File::open(data_dir.join("lock")).is_ok_and(is_held) || folder_in_use(data_dir).is_some()
 }
 
 /// The folder that this one was copied from, if the same cluster runs there. The last start's configuration names it.
@@ -449,13 +461,14 @@ mod tests {
     fn a_second_up_is_refused_though_the_lock_was_deleted() {
         let root = tempfile::tempdir().unwrap();
         let (root, node) = (root.path(), root.path().join("node-1"));
-        let _first = lock(root).unwrap();
+        let _first = lock(root, Duration::ZERO).unwrap();
         std::fs::create_dir(&node).unwrap();
         let _runs = FolderLock::take(&node).unwrap().unwrap();
         for folder in [root, &node] {
             std::fs::remove_file(folder.join("lock")).unwrap();
         }
-        assert!(lock(root).is_err() && lock(root).is_err());
+        assert!(lock(root, Duration::ZERO).is_err());
+        assert!(lock(root, Duration::ZERO).is_err(), "nor once it is there again");
     }
 
     #[test]
@@ -470,7 +483,7 @@ mod tests {
         });
         std::fs::write(original.join("lock"), "").unwrap();
         assert_eq!(running_original(&copy), None);
-        let _runs = lock(&original).unwrap();
+        let _runs = lock(&original, Duration::ZERO).unwrap();
         assert_eq!(running_original(&copy), Some(original.clone()));
         assert_eq!([running_original(&original), running_original(&other)], [None, None]);
     }
