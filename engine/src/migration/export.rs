@@ -28,6 +28,9 @@ const WITHDRAWN_BYTES: usize = 1024;
 /// unless this much waits to be fetched.
 const WITHDRAWALS_BYTES_MAX: usize = 16 << 20;
 
+/// Clients can fill the slots while they move, also without their shard's growing. Most moves are shorter than this.
+const WEIGHED_EVERY_BYTES: usize = 8 << 20;
+
 /// Of the scripts that came with EVAL so much goes with a move, and as much of those of SCRIPT LOAD: the target holds it twice.
 const SCRIPTS_BYTES_MAX: usize = 2 << 20;
 /// What each counts besides its text.
@@ -110,7 +113,12 @@ impl Engine {
         }
         let clock = |time_ms: u64| time_ms.saturating_add_signed(self.space.clock_ahead_ms);
         let frozen_ms = frozen.map_or(0, |frozen| clock(frozen.at_ms));
-        let piece = v1::MovePiece { clock_ms: clock(now_ms), frozen_ms, ..export.take(len_max) };
+        let mut piece =
+            v1::MovePiece { clock_ms: clock(now_ms), frozen_ms, ..export.take(len_max) };
+        if export.writer.keys_memory >= WEIGHED_EVERY_BYTES {
+            export.writer.keys_memory = 0;
+            piece.slots_bytes = self.weigh(step)?.iter().map(|weight| weight.bytes).sum();
+        }
         self.space.export = Some(export);
         Ok(piece)
     }

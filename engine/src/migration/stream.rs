@@ -49,6 +49,8 @@ pub(super) enum Item {
 /// Appends items.
 pub(super) struct Writer {
     pub(super) bytes: Vec<u8>,
+    /// Of the keys that were written, as the shard holds them.
+    pub(super) keys_memory: usize,
     strings: StringWriter,
     level: u16,
     /// For the long replies of all lanes: the target holds them twice, and cannot give them up before the end.
@@ -59,7 +61,7 @@ impl Writer {
     pub(super) fn new(clock_ahead_ms: i64, level: u16) -> Self {
         let mut strings = StringWriter::plain();
         strings.clock_ahead_ms = clock_ahead_ms;
-        Self { bytes: Vec::new(), strings, level, kept_room: KEPT_BYTES_MAX }
+        Self { bytes: Vec::new(), keys_memory: 0, strings, level, kept_room: KEPT_BYTES_MAX }
     }
 
     fn item(&mut self, kind: u8, write: impl FnOnce(&mut Vec<u8>, &mut StringWriter)) {
@@ -72,6 +74,7 @@ impl Writer {
     }
 
     pub(super) fn key(&mut self, db: u16, entry: &Entry) {
+        self.keys_memory += entry.own_memory() + entry.accounted();
         let marks = self.level >= 25 && rdb::value::is_hidden_packed(entry.value());
         self.item(KEY, |out, strings| {
             length(db.into(), out);

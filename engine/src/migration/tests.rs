@@ -559,6 +559,16 @@ fn a_value_leaves_the_target_before_what_takes_its_place_arrives() {
 }
 
 #[test]
+fn the_first_piece_of_what_has_grown_says_what_the_slots_weigh() {
+    let mut pair = Pair::with(&["SET {m}a 1", "SETRANGE {s} 20000000 x"]);
+    pair.copy();
+    assert_eq!(pair.piece.slots_bytes, 0);
+    pair.write(&["DEL {s}", "SETRANGE {m}b 20000000 x"]);
+    pair.carry().unwrap();
+    assert!(pair.piece.slots_bytes > 20_000_000, "{}", pair.piece.slots_bytes);
+}
+
+#[test]
 fn a_version_outlives_a_restart_but_no_write_expiry_or_move() {
     let version = |shard: &mut Shard| {
         let (mut body, mut out) = (b"*2\r\n$4\r\nMGET\r\n$3\r\n{m}\r\n".to_vec(), Vec::new());

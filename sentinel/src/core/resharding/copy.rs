@@ -39,6 +39,8 @@ pub(super) struct Copy {
     primaries: [Option<Primary>; 2],
     /// The size of the source then.
     source_bytes: u64,
+    /// The most that the source has found the slots to weigh.
+    slots_bytes: u64,
     stage: Stage,
     offset: u64,
     /// Fetched, and when; not known to be staged.
@@ -53,6 +55,7 @@ impl Copy {
             of: v1::SlotMove { id, transfer: Some(transfer), ..Default::default() },
             primaries: [transfer.from(), transfer.to()].map(|shard| view.serving(shard)),
             source_bytes: size_of_source(view, &transfer),
+            slots_bytes: 0,
             stage: Stage::Copying,
             offset: 0,
             pieces: VecDeque::new(),
@@ -70,7 +73,7 @@ impl Copy {
     pub(super) fn grown(&self, view: &ClusterView) -> v1::SlotTransfer {
         let part = self.of.transfer.unwrap_or_default();
         let gained = size_of_source(view, &part).saturating_sub(self.source_bytes);
-        v1::SlotTransfer { bytes: part.bytes + gained, ..part }
+        v1::SlotTransfer { bytes: (part.bytes + gained).max(self.slots_bytes), ..part }
     }
 
     pub(super) fn fail(&mut self) {
@@ -127,6 +130,7 @@ impl Copy {
             _ if self.stage == Stage::Failed => {}
             (Action::Fetch(_), Some(piece)) => {
                 self.offset += piece.data.len() as u64;
+                self.slots_bytes = self.slots_bytes.max(piece.slots_bytes);
                 if piece.last {
                     self.stage = Stage::Fetched;
                 } else if piece.caught_up && self.stage == Stage::Copying {

@@ -500,6 +500,20 @@ fn a_large_move_ends_when_clients_take_its_room() {
 }
 
 #[test]
+fn a_move_counts_what_its_source_has_weighed_meanwhile() {
+    use v1::move_step::Action;
+    let view = cluster(2);
+    let transfer = v1::SlotTransfer { from: 1, to: 2, bytes: 20, ..Default::default() };
+    let mut copy = super::copy::Copy::new(&view, transfer);
+    let counted = [0, 200, 0].map(|slots_bytes| {
+        let piece = v1::MovePiece { slots_bytes, ..Default::default() };
+        copy.done(Duration::ZERO, &Action::Fetch(Default::default()), Some(piece));
+        copy.grown(&view).bytes
+    });
+    assert_eq!(counted, [20, 200, 200]);
+}
+
+#[test]
 fn a_move_is_decided_once_and_shares_of_memory_shrink_last() {
     use ReshardStep::{AbortMove, Begin, BeginMove, Commit, End, EndMove};
     let view = cluster(1);
