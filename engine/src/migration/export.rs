@@ -23,10 +23,8 @@ const LONG_NAMES_BYTES_MAX: usize = 128 << 20;
 const LONG_NAME_BYTES: usize = 1024;
 /// A value that takes this much memory and changes again and again would only be sent in vain before the slots are frozen.
 const LARGE_BYTES: usize = 8 << 20;
-/// The target is told at once to drop a key that is removed, or that changes and takes this much more than its name;
+/// The target is told at once to drop a key that is removed, or that changes and takes this much more than its name.
 const WITHDRAWN_BYTES: usize = 1024;
-/// unless this much waits to be fetched.
-const WITHDRAWALS_BYTES_MAX: usize = 16 << 20;
 
 /// Clients can fill the slots while they move, also without their shard's growing. Most moves are shorter than this.
 const WEIGHED_EVERY_BYTES: usize = 8 << 20;
@@ -71,6 +69,8 @@ pub(crate) struct Export {
     busy: BTreeSet<Name>,
     /// Of the long names among them. Beyond its bound no more are noted, and no piece is made.
     long_names_bytes: usize,
+    /// Keys that the target is to drop, since the writer was last almost empty; and the bytes of their long names, which count too.
+    withdrawn: (usize, usize),
     /// Scripts that were sent.
     scripts: BTreeSet<[u8; 20]>,
     writer: Writer,
@@ -150,6 +150,7 @@ impl Export {
             changed: BTreeMap::new(),
             busy: BTreeSet::new(),
             long_names_bytes: 0,
+            withdrawn: (0, 0),
             scripts: BTreeSet::new(),
             writer: Writer::new(space.clock_ahead_ms, space.level),
             taken: 0,
@@ -179,14 +180,13 @@ impl Export {
             return;
         }
         // Else the target might get what takes this value's place, under any name, while it still has this one.
-        let withdraws = self.pending() < WITHDRAWALS_BYTES_MAX
-            && match change {
-                Change::Made => false,
-                Change::Altered => entry.is_some_and(|it| {
-                    it.own_memory() + it.accounted() >= WITHDRAWN_BYTES + 2 * key.len()
-                }),
-                Change::Removed => true,
-            };
+        let withdraws = match change {
+            Change::Made => false,
+            Change::Altered => entry.is_some_and(|it| {
+                it.own_memory() + it.accounted() >= WITHDRAWN_BYTES + 2 * key.len()
+            }),
+            Change::Removed => true,
+        };
         let long_bytes = key.len().saturating_sub(LONG_NAME_BYTES);
         let mut owed = match self.changed.entry(name) {
             Vacant(place) => {
@@ -200,6 +200,7 @@ impl Export {
         };
         if withdraws && !std::mem::replace(&mut owed.get_mut().is_new, true) {
             self.writer.deleted(db, key);
+            self.withdrawn = (self.withdrawn.0 + 1, self.withdrawn.1 + long_bytes);
         }
         if owed.get().is_new && change == Change::Removed {
             owed.remove();
@@ -222,7 +223,8 @@ impl Export {
 
     /// One name alone is no reason: its key has to move some time.
     fn is_overrun(&self) -> bool {
-        self.long_names_bytes > LONG_NAMES_BYTES_MAX && self.changed.len() > 1
+        let (names, bytes) = self.withdrawn;
+        self.long_names_bytes + bytes > LONG_NAMES_BYTES_MAX && self.changed.len().max(names) > 1
     }
 
     fn pending(&self) -> usize {
@@ -235,6 +237,7 @@ impl Export {
 
     fn write_keys(&mut self, space: &Keyspace, len: usize, is_frozen: bool) {
         self.writer.bytes.drain(..std::mem::take(&mut self.taken));
+        self.withdrawn = (0, 0);
         if is_frozen {
             let busy = std::mem::take(&mut self.busy).into_iter();
             self.changed.extend(busy.map(|name| (name, Owed { again: true, is_new: false })));

@@ -102,7 +102,7 @@ impl StagedKeys {
     pub(super) fn read(mut bytes: &[u8], cfg: &EngineConfig) -> Result<Self, LoadError> {
         let mut keys = Self::default();
         while !bytes.is_empty() {
-            let (item, len) = stream::read(bytes, cfg, 0)?.ok_or(LoadError::Section)?;
+            let (item, len) = stream::read_own(bytes, cfg)?.ok_or(LoadError::Section)?;
             if keys.take(item).is_some() {
                 return Err(LoadError::Section);
             }

@@ -148,12 +148,29 @@ pub(super) fn read(
     cfg: &EngineConfig,
     clock_ahead_ms: i64,
 ) -> Result<Option<(Item, usize)>, LoadError> {
+    read_as(bytes, cfg, clock_ahead_ms, Stored::NotKnown)
+}
+
+/// The same for what this shard has written itself: tables stay tables, whatever the limits are by now.
+pub(super) fn read_own(
+    bytes: &[u8],
+    cfg: &EngineConfig,
+) -> Result<Option<(Item, usize)>, LoadError> {
+    read_as(bytes, cfg, 0, Stored::Table)
+}
+
+fn read_as(
+    bytes: &[u8],
+    cfg: &EngineConfig,
+    clock_ahead_ms: i64,
+    unmarked: Stored,
+) -> Result<Option<(Item, usize)>, LoadError> {
     let Some((len, rest)) = bytes.split_first_chunk::<8>() else { return Ok(None) };
     let Some(content) = rest.get(..u64::from_le_bytes(*len) as usize) else { return Ok(None) };
     let mut input = Section::of(content);
     input.0.clock_ahead_ms = clock_ahead_ms;
     let item = match input.0.byte()? {
-        KEY => Item::Key(database(&mut input, cfg)?, entry(&mut input, cfg)?),
+        KEY => Item::Key(database(&mut input, cfg)?, entry(&mut input, cfg, unmarked)?),
         DELETED => Item::Deleted(database(&mut input, cfg)?, input.bytes()?),
         LANE => Item::Lane(input.slot()?, Box::new(input.lane()?)),
         WAITER => Item::Waiter(Box::new(shifted(input.waiter()?, -clock_ahead_ms))),
@@ -180,7 +197,11 @@ fn database(input: &mut Section<'_>, cfg: &EngineConfig) -> Result<u16, LoadErro
     u16::try_from(db).ok().filter(|db| *db < cfg.databases).ok_or(LoadError::DatabaseOutOfRange(db))
 }
 
-fn entry(input: &mut Section<'_>, cfg: &EngineConfig) -> Result<Entry, LoadError> {
+fn entry(
+    input: &mut Section<'_>,
+    cfg: &EngineConfig,
+    unmarked: Stored,
+) -> Result<Entry, LoadError> {
     let (key, by_ms) = (input.bytes()?, -input.0.clock_ahead_ms);
     let expire_at = match input.0.byte()? {
         NEVER => None,
@@ -191,6 +212,7 @@ fn entry(input: &mut Section<'_>, cfg: &EngineConfig) -> Result<Entry, LoadError
     let access = Access(input.number()? as u32).shifted(by_ms);
     let (stored, kind) = match input.0.byte()? {
         PACKED => (Stored::Packed, input.0.byte()?),
+        kind @ (kind::SET | kind::HASH_METADATA) => (unmarked, kind),
         kind => (Stored::NotKnown, kind),
     };
     let mut entry = match kind {

@@ -30,13 +30,14 @@ struct Shard {
     engine: Engine,
     time_ms: u64,
     level: u16,
+    db: u16,
     out: Outcomes,
 }
 
 impl Shard {
     fn new(hash_seed: u64) -> Self {
         let engine = Engine::new(EngineConfig { hash_seed, ..EngineConfig::default() });
-        Self { engine, time_ms: 1_700_000_000_000, level: LEVEL, out: Outcomes::new() }
+        Self { engine, time_ms: 1_700_000_000_000, level: LEVEL, db: 0, out: Outcomes::new() }
     }
 
     fn apply(&mut self, op: RecordOp, worker: WorkerId, slot: Slot, body: &[u8]) {
@@ -44,7 +45,7 @@ impl Shard {
         let header = RecordHeader {
             op,
             flags: 0,
-            db: 0,
+            db: self.db,
             slot,
             worker,
             seq,
@@ -564,8 +565,55 @@ fn the_first_piece_of_what_has_grown_says_what_the_slots_weigh() {
     pair.copy();
     assert_eq!(pair.piece.slots_bytes, 0);
     pair.write(&["DEL {s}", "SETRANGE {m}b 20000000 x"]);
+    pair.source.take(&step(FREEZE)).unwrap();
     pair.carry().unwrap();
     assert!(pair.piece.slots_bytes > 20_000_000, "{}", pair.piece.slots_bytes);
+}
+
+#[test]
+fn a_staged_table_stays_one_in_a_checkpoint_though_the_limits_have_risen() {
+    let members: String = (0..200).map(|number| format!(" m{number}")).collect();
+    let mut pair = Pair::with(&[&format!("SADD {{m}}long{members}"), "SADD {m}short m"]);
+    pair.seal().unwrap();
+    pair.target.engine.cfg.limits.set_max_listpack_entries = 256;
+    pair.commit();
+    assert_eq!(pair.target.engine.cfg.limits.set_max_listpack_entries, 256);
+    assert_eq!(pair.target.run("OBJECT ENCODING {m}long"), "$9 hashtable");
+    assert_eq!(pair.target.run("OBJECT ENCODING {m}short"), "$8 listpack");
+}
+
+#[test]
+fn a_value_that_hops_through_the_databases_is_staged_once() {
+    const LEN: usize = 20 << 20;
+    let mut pair = Pair::with(&[]);
+    pair.piece_len = 1 << 20;
+    for db in 0..4 {
+        pair.source.db = db;
+        pair.write(&["SET {m}tiny 1"]);
+    }
+    pair.write(&[&format!("SETRANGE {{m}}a {LEN} x")]);
+    while !pair.piece.caught_up {
+        pair.carry().unwrap();
+        assert!(pair.target.engine.staged_bytes() < LEN * 3 / 2);
+        // Whenever it has just begun to travel.
+        let db = pair.source.db;
+        if db > 0 && pair.piece.offset as usize >= usize::from(3 - db) * LEN + (1 << 20) {
+            pair.write(&[&format!("MOVE {{m}}a {}", db - 1)]);
+            pair.source.db -= 1;
+        }
+    }
+    pair.seal().unwrap();
+    pair.commit();
+    assert_eq!([0, 1, 2, 3].map(|db| pair.target.engine.key_count(db)), [2, 1, 1, 1]);
+}
+
+#[test]
+fn long_names_that_are_withdrawn_faster_than_they_travel_end_the_copy() {
+    let (mut pair, name) = (Pair::with(&[]), "x".repeat(8 << 20));
+    (0..18).for_each(|number| pair.write(&[&format!("SET {{m}}{number}{name} 1")]));
+    pair.carry().unwrap();
+    pair.write(&["FLUSHALL"]);
+    assert_eq!(pair.carry(), Err(MoveError::Interrupted));
 }
 
 #[test]
