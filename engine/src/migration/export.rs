@@ -181,6 +181,8 @@ impl Export {
         }
         // Else the target might get what takes this value's place, under any name, while it still has this one.
         let withdraws = match change {
+            // Nothing would follow.
+            _ if self.ended => false,
             Change::Made => false,
             Change::Altered => entry.is_some_and(|it| {
                 it.own_memory() + it.accounted() >= WITHDRAWN_BYTES + 2 * key.len()

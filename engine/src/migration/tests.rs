@@ -617,6 +617,18 @@ fn long_names_that_are_withdrawn_faster_than_they_travel_end_the_copy() {
 }
 
 #[test]
+fn nothing_is_withdrawn_behind_the_end_of_the_stream() {
+    let mut pair = Pair::with(&["SETRANGE {m}a 5000 x"]);
+    pair.source.take(&step(FREEZE)).unwrap();
+    pair.carry().unwrap();
+    let space = &mut pair.source.engine.space;
+    space.export.as_mut().unwrap().note(0, &space.dbs[0], b"{m}a", super::Change::Altered);
+    pair.seal().unwrap();
+    pair.commit();
+    assert_eq!(pair.target.run("STRLEN {m}a"), ":5001");
+}
+
+#[test]
 fn a_version_outlives_a_restart_but_no_write_expiry_or_move() {
     let version = |shard: &mut Shard| {
         let (mut body, mut out) = (b"*2\r\n$4\r\nMGET\r\n$3\r\n{m}\r\n".to_vec(), Vec::new());
