@@ -21,8 +21,9 @@
 //! is acknowledged, in every mode. So among those who take part somebody's log still ends in that term
 //! or a later one, and the best log has all that was committed before. (Without that sync an old
 //! leader's uncommitted tail could beat it: Raft, figure 8.) The floor comes from what replicas said a
-//! moment ago, though. One that has learnt of more since, from a leader that the sentinels cannot reach,
-//! stops when the new leader contradicts it, and is replaced.
+//! moment ago, though. One that has learnt of more since (it had not read its messages, or the sentinels cannot
+//! reach its leader) is the first that they ask to lead. If another wins all the same, it stops when that one
+//! contradicts it, and is replaced.
 
 use std::time::Duration;
 

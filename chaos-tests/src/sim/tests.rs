@@ -148,6 +148,12 @@ fn a_recovery_does_not_wait_for_the_vote_of_one_that_was_removed() {
     assert_eq!(run_caught(&PlanKind::Regroup.plan(61_002_929), false).violation, None);
 }
 
+/// It was paused with the last entries unread while the others lost power.
+#[test]
+fn a_recovery_goes_on_from_a_log_that_grew_after_its_floor_was_set() {
+    assert_eq!(run_caught(&PlanKind::Regroup.plan(1_799_900_000_921), false).violation, None);
+}
+
 /// The rules give their key another slot between the two.
 #[test]
 fn a_write_does_not_overtake_a_read_from_before_the_rules_changed() {

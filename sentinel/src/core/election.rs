@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use holdfast_proto::v1;
 
-use super::view::{ClusterView, Primary, quorum};
+use super::view::{ClusterView, Primary, is_left_out, quorum};
 
 /// An order without answer is repeated after this long: ten times a slow round trip in one region.
 const ORDER_TIMEOUT: Duration = Duration::from_millis(200);
@@ -27,13 +27,14 @@ const VETO_PAUSE: Duration = Duration::from_millis(500);
 /// How long a majority waits for a better log to join it. Its owner must be slow or cut off, for
 /// the question went out to all at once.
 const BETTER_LOG_PATIENCE: Duration = Duration::from_millis(60);
-/// A new shard waits this long for the node that was chosen to be its first primary.
-const FOUNDING_PATIENCE: Duration = Duration::from_millis(1500);
+/// How long it waits for a favourite: the node that was chosen to be a new shard's first primary, or a log that
+/// goes beyond the floor of a recovery.
+const FAVOURITE_PATIENCE: Duration = Duration::from_millis(1500);
 /// A replica that refuses to campaign this often counts as one that campaigned in vain.
 const REFUSALS_MAX: u32 = 8;
-/// The preferred first primary may campaign in vain this often before another one is tried: the
+/// A favourite may campaign in vain this often before another one is tried: the
 /// other replicas refuse votes for lease + margin after their own start.
-const FOUNDING_TRIES: u32 = 4;
+const FAVOURITE_TRIES: u32 = 4;
 /// Pre-vote, vote, and an own entry take three round trips and three fsyncs, some 10 ms; much more
 /// than that and another candidate may try.
 const CAMPAIGN_TIMEOUT: Duration = Duration::from_millis(300);
@@ -110,6 +111,8 @@ struct Candidate {
     refused: u32,
     /// From its last answer; heartbeats may be newer.
     status: Option<v1::ReplicaStatus>,
+    /// See [`is_beyond_floor`].
+    beyond_floor: bool,
 }
 
 #[derive(Debug)]
@@ -298,7 +301,13 @@ impl Election {
                 tried: 0,
                 refused: 0,
                 status: None,
+                beyond_floor: false,
             });
+        }
+        for (node, candidate) in &mut self.candidates {
+            let heard = view.status(*node, self.shard, candidate.raft_id);
+            candidate.beyond_floor =
+                candidate.status.iter().chain(heard).any(|status| is_beyond_floor(shard, status));
         }
     }
 
@@ -357,7 +366,7 @@ impl Election {
             out.push(Effect::Campaign { node, term });
             let in_vain: u32 = self.candidates.values().map(|candidate| candidate.tried).sum();
             let expected =
-                if matches!(self.cause, Cause::Founding { .. }) { FOUNDING_TRIES } else { 0 };
+                if matches!(self.cause, Cause::Founding { .. }) { FAVOURITE_TRIES } else { 0 };
             let doublings = (in_vain.saturating_sub(expected) / 2).min(CAMPAIGN_DOUBLINGS_MAX);
             self.phase =
                 Phase::Campaigning { node, until: now + CAMPAIGN_TIMEOUT * (1 << doublings) };
@@ -383,10 +392,11 @@ impl Election {
             let heard = view.status(replica.node(), self.shard, replica.raft_id());
             let Some(status) = newer(candidate.status.as_ref(), heard) else { continue };
             let is_preferred = preferred == Some(replica.node());
-            let tries = if is_preferred { FOUNDING_TRIES } else { 1 };
+            let tries = if is_preferred || candidate.beyond_floor { FAVOURITE_TRIES } else { 1 };
             let key = (
                 std::cmp::Reverse(candidate.tried / tries),
                 is_preferred,
+                candidate.beyond_floor,
                 status.last_term,
                 status.last_index,
                 !view.audits.was_outvoted(self.shard, replica.raft_id()),
@@ -408,11 +418,20 @@ impl Election {
     }
 
     fn patience(&self) -> Duration {
-        match self.cause {
-            Cause::Founding { .. } => FOUNDING_PATIENCE,
-            _ => BETTER_LOG_PATIENCE,
-        }
+        let has_favourite = matches!(self.cause, Cause::Founding { .. })
+            || self.candidates.values().any(|candidate| candidate.beyond_floor);
+        if has_favourite { FAVOURITE_PATIENCE } else { BETTER_LOG_PATIENCE }
     }
+}
+
+/// It takes part in a recovery with more than the log that was thought best: it had not read all of its messages
+/// when it was asked. Those who lost power could elect each other, though it knows that more was committed.
+fn is_beyond_floor(shard: &v1::ShardInfo, status: &v1::ReplicaStatus) -> bool {
+    shard.recovery.as_ref().is_some_and(|recovery| {
+        (status.recovering || status.recovery < recovery.number)
+            && !is_left_out(shard, status.raft_id())
+            && (status.last_term, status.last_index) > (recovery.floor_term, recovery.floor_index)
+    })
 }
 
 fn sorted<K: Ord, V>(mut ranked: Vec<(K, V)>) -> Vec<V> {

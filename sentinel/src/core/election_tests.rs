@@ -247,6 +247,58 @@ fn the_better_log_is_waited_for_but_not_for_long() {
     );
 }
 
+/// Nodes 1 and 2 lost power and are ready. Node 3 was paused, and has read two more entries since the floor was set.
+fn recovering() -> ClusterView {
+    let mut view = three_nodes();
+    let recovery =
+        v1::ShardRecovery { number: 1, floor_term: 5, floor_index: 48, ..Default::default() };
+    topology_mut(&mut view).shards[0].recovery = Some(recovery);
+    for node in 1..=3 {
+        let status = status_mut(&mut view, node);
+        status.role = v1::RaftRole::Follower.into();
+        (status.serving, status.recovering, status.recovery) = (false, true, 1);
+        (status.leader_raft_id, status.last_index) = if node < 3 { (0, 48) } else { (11, 50) };
+    }
+    view
+}
+
+fn campaigners(effects: &[Effect]) -> Vec<u64> {
+    let node = |effect: &Effect| match effect {
+        Effect::Campaign { node, .. } => Some(node.0),
+        _ => None,
+    };
+    effects.iter().filter_map(node).collect()
+}
+
+#[test]
+fn a_log_beyond_the_floor_of_a_recovery_outwaits_its_promise_and_may_try_again() {
+    let view = recovering();
+    let (mut election, _) = started(&view);
+    assert_eq!(step(&mut election, 1032, &view, vetoed(3, 280)), []);
+    assert_eq!(step(&mut election, 1312, &view, Input::Wake), []);
+    assert_eq!(step(&mut election, 1313, &view, Input::Wake), [forget(3)]);
+    let mut view = view;
+    status_mut(&mut view, 3).leader_raft_id = 0;
+    let mut effects = step(&mut election, 1314, &view, done(&view, 3));
+    for _ in 0..4 {
+        let until = election.next_wake().unwrap().as_millis() as u64;
+        effects.extend(step(&mut election, until, &view, Input::Wake));
+    }
+    assert_eq!(campaigners(&effects), [3, 3, 3, 3, 1]);
+}
+
+#[test]
+fn a_log_beyond_the_floor_holds_a_recovery_up_only_so_long() {
+    let mut view = recovering();
+    let (mut election, _) = started(&view);
+    assert_eq!(campaigners(&step(&mut election, 2529, &view, Input::Wake)), [0; 0]);
+    assert_eq!(campaigners(&step(&mut election, 2530, &view, Input::Wake)), [1]);
+    // One that was left out is heard by nobody.
+    topology_mut(&mut view).shards[0].recovery.as_mut().unwrap().left_out = vec![13];
+    let (mut election, _) = started(&view);
+    assert_eq!(campaigners(&step(&mut election, 1090, &view, Input::Wake)), [1]);
+}
+
 #[test]
 fn many_vetoes_slow_the_questions_down() {
     let view = primary_dead();
