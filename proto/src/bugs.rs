@@ -707,6 +707,8 @@ bugs! {
         CompilerHoldsAnything,
         /// A group keeps the room of the most consumers that it has ever had.
         DeletedConsumersKeepTheirRoom,
+        /// A log that has grown beyond the floor of a recovery is not waited for.
+        GrownLogPassedOver,
     }
 }
 
