@@ -1,7 +1,7 @@
 # Builds the image without a Rust toolchain on the host:
 #   docker build -f deploy/Dockerfile -t holdfast:local .
 # With a toolchain, deploy/build-image is quicker and needs nothing from a registry.
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 WORKDIR /src
 COPY . .
 RUN host=$(rustc -vV | sed -n 's/^host: //p') \

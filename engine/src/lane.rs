@@ -130,7 +130,7 @@ impl Sum for KeptBytes {
 
 /// Replies of consecutive records. Most lanes have one record under way or none, and need no memory
 /// beside their own.
-pub(crate) type Replies = SmallVec<[Kept; 1]>;
+pub(crate) type Replies = SmallVec<Kept, 1>;
 
 /// A command that blocked and whose end the worker has not confirmed yet.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -60,7 +60,7 @@ pub fn may_take_much(op: RecordOp, body: &[u8]) -> bool {
 /// Again and again, so not what takes out what only long requests bring in. What is put off goes with its client, and
 /// one that waits for a reply is still there.
 pub(crate) fn may_reply_long(op: RecordOp, body: &[u8]) -> bool {
-    let mut args: SmallVec<[&[u8]; 8]> = SmallVec::new();
+    let mut args: SmallVec<&[u8], 8> = SmallVec::new();
     let sets_and_gets = is_one_of(body, &["set"])
         && parse_array(body, &mut args).is_ok()
         && args.iter().skip(3).any(|arg| arg.eq_ignore_ascii_case(b"get"));
@@ -108,7 +108,7 @@ fn is_among(name: &[u8], commands: &[&str]) -> bool {
 }
 
 fn is_one_of(body: &[u8], commands: &[&str]) -> bool {
-    let mut args: SmallVec<[&[u8]; 8]> = SmallVec::new();
+    let mut args: SmallVec<&[u8], 8> = SmallVec::new();
     if parse_array(body, &mut args).is_err() {
         return false;
     }

@@ -24,7 +24,7 @@ pub(crate) fn answer(
 }
 
 fn answer_kill(shard: &ShardShared, body: &[u8]) -> Option<(AnswerStatus, &'static [u8])> {
-    let mut args: SmallVec<[&[u8]; 8]> = SmallVec::new();
+    let mut args: SmallVec<&[u8], 8> = SmallVec::new();
     parse_array(body, &mut args).ok()?;
     let [container, subcommand] = args[..] else { return None };
     let function = container.eq_ignore_ascii_case(b"FUNCTION");

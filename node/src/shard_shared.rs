@@ -364,7 +364,7 @@ impl ShardShared {
         let mut known = lock(&self.known_code);
         let take = |room: usize| room.checked_sub(bytes);
         let fits = name.is_some_and(|name| known.contains(&name))
-            || self.code_room.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok();
+            || self.code_room.try_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok();
         known.extend(name.filter(|_| fits));
         fits
     }

@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, RwLock, RwLockWriteGuard};
 
 /// The workers with clients of one name, and how many clients each has.
-type Receivers = SmallVec<[(WorkerId, u32); 2]>;
+type Receivers = SmallVec<(WorkerId, u32), 2>;
 
 /// Links that register wait for the matching of so many, and serve nobody meanwhile.
 const PATTERNS_AT_A_TIME: usize = 512;
@@ -107,7 +107,7 @@ impl Subscribers {
         channel: &[u8],
         sharded: bool,
         allowance: Option<&mut glob::Allowance>,
-        out: &mut SmallVec<[(WorkerId, u32); 8]>,
+        out: &mut SmallVec<(WorkerId, u32), 8>,
     ) {
         if !self.any.load(Ordering::Acquire) {
             return;
@@ -162,7 +162,7 @@ impl Subscribers {
         &self,
         key: &[u8],
         steps: &mut usize,
-        out: &mut SmallVec<[WorkerId; 2]>,
+        out: &mut SmallVec<WorkerId, 2>,
     ) {
         if !self.any_prefix() {
             return;

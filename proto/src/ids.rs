@@ -26,40 +26,58 @@ macro_rules! id {
 
 id!(
     /// A storage node process, named by the sentinel group when it first registers; 0 is nobody.
-    NodeId, u64, "n"
+    NodeId,
+    u64,
+    "n"
 );
 id!(
     /// A sentinel, as the configuration of all sentinels numbers it.
-    SentinelId, u64, "sentinel "
+    SentinelId,
+    u64,
+    "sentinel "
 );
 id!(
     /// A proxy process, named by the sentinel group when it registers.
-    ProxyId, u64, "proxy "
+    ProxyId,
+    u64,
+    "proxy "
 );
 id!(
     /// One Raft group and the slots it owns. The sentinels' own metadata group is [`ShardId::METADATA`].
-    ShardId, u32, "s"
+    ShardId,
+    u32,
+    "s"
 );
 id!(
     /// One member of one Raft group. Never reused, not even after its disk was lost.
-    RaftId, u64, "r"
+    RaftId,
+    u64,
+    "r"
 );
 id!(
     /// One proxy worker (a thread of a proxy process). Given by the sentinel group at start, never
     /// reused; 0 is the shard itself (commands that the primary puts into the log on its own).
-    WorkerId, u64, "w"
+    WorkerId,
+    u64,
+    "w"
 );
 id!(
     /// A Raft term.
-    Term, u64, "t"
+    Term,
+    u64,
+    "t"
 );
 id!(
     /// A position in a Raft log; 0 is "before the first entry".
-    LogIndex, u64, "i"
+    LogIndex,
+    u64,
+    "i"
 );
 id!(
     /// Version of the cluster's metadata value; grows by one with each applied change.
-    MetaVersion, u64, "v"
+    MetaVersion,
+    u64,
+    "v"
 );
 
 impl ShardId {

@@ -54,7 +54,7 @@ pub struct Question<'a> {
     /// A RESP array.
     pub command: &'a [u8],
     /// Its elements after the name.
-    pub arguments: SmallVec<[&'a [u8]; 8]>,
+    pub arguments: SmallVec<&'a [u8], 8>,
     pub trailer: Trailer,
     /// For [`Step::Evaluate`]: all that was fetched.
     pub values: &'a [u8],

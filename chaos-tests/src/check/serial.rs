@@ -360,8 +360,7 @@ impl Graph {
                     on_stack[node] = true;
                 }
                 let mut descended = false;
-                for at in edge..self.edges[node].len() {
-                    let (to, kind) = self.edges[node][at];
+                for (at, &(to, kind)) in self.edges[node].iter().enumerate().skip(edge) {
                     if kind & kinds == 0 {
                         continue;
                     }

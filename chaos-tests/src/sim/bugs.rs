@@ -190,7 +190,7 @@ pub(crate) fn table(
             continue;
         }
         all += 1;
-        let first = Some(known(bug)).filter(|_| quick);
+        let first = quick.then(|| known(bug));
         let rest = Run::all(bug, kinds).filter(|run| Some(*run) != first);
         let Search { found, tried } = search(bug, first.into_iter().chain(rest), limit);
         let Some((run, Violation { invariant, text })) = found else {

@@ -331,7 +331,7 @@ impl World {
                 gone: self.plan.seed.is_multiple_of(2),
             });
             let campaign = Order::Campaign(v1::Campaign { term });
-            let orders = [Some(forget), Some(campaign).filter(|_| at == node)];
+            let orders = [Some(forget), (at == node).then_some(campaign)];
             for order in orders.into_iter().flatten() {
                 self.take_order(
                     at,

@@ -102,7 +102,7 @@ pub(super) fn reply(call: &Call, value: &Value) -> Option<Reply> {
         Call::ReadList | Call::Members => integers(value).map(Reply::List),
         Call::Fields => {
             let flat = integers(value)?;
-            let pairs = flat.chunks_exact(2).map(|pair| (pair[0], pair[1])).collect();
+            let pairs = flat.as_chunks().0.iter().map(|&[field, value]| (field, value)).collect();
             flat.len().is_multiple_of(2).then_some(Reply::Pairs(pairs))
         }
         // BLPOP answers the key and the element, LPOP the element.

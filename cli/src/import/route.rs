@@ -80,8 +80,9 @@ pub(super) fn route(
         // A source passes on only what it did: MSETNX has set them.
         "mset" | "msetnx" => {
             let set = Bytes::from_static(b"SET");
-            let pair = |pair: &[Bytes]| one(vec![set.clone(), pair[0].clone(), pair[1].clone()]);
-            command[1..].chunks_exact(2).map(pair).collect()
+            let pair =
+                |[key, value]: &[Bytes; 2]| one(vec![set.clone(), key.clone(), value.clone()]);
+            command[1..].as_chunks().0.iter().map(pair).collect()
         }
         _ => {
             let written = other.zip(keys.last().cloned());

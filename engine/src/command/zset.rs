@@ -109,7 +109,7 @@ fn add(ctx: &mut Ctx<'_>, args: &[&[u8]], increment: bool) -> CommandResult {
     }
     options.check(pairs.len())?;
     let pairs = pairs.iter().map(|&[score, member]| Ok((float_arg(score)?, member)));
-    let pairs = pairs.collect::<Result<SmallVec<[(f64, &[u8]); 2]>, CommandError>>()?;
+    let pairs = pairs.collect::<Result<SmallVec<(f64, &[u8]), 2>, CommandError>>()?;
     add_members(ctx, args[1], &options, &pairs)
 }
 

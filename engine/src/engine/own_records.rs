@@ -9,11 +9,11 @@ use holdfast_proto::events::EventClasses;
 use holdfast_proto::frame::{AnswerStatus, BatchHeader, EVICT_VOLATILE, RecordHeader, RecordOp};
 use holdfast_proto::ids::WorkerId;
 use holdfast_proto::resp::parse_array;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use std::borrow::Cow;
 use std::ops::RangeInclusive;
 
-type Names<'a> = SmallVec<[Cow<'a, [u8]>; 1]>;
+type Names<'a> = SmallVec<Cow<'a, [u8]>, 1>;
 
 impl Engine {
     /// Executes a record that the shard's primary made by itself.
@@ -114,7 +114,7 @@ impl Engine {
     /// The keys that such a record means by `logged`.
     fn keys_meant<'a>(&self, header: &RecordHeader, logged: &'a [u8]) -> Names<'a> {
         let Some(long) = Abbreviation::parse(self.space.level, self.space.seed(), logged) else {
-            return smallvec![Cow::Borrowed(logged)];
+            return SmallVec::from([Cow::Borrowed(logged)]);
         };
         let keys = self.space.dbs[usize::from(header.db)].slot(header.slot.index());
         keys.into_iter().flat_map(|keys| long.in_table(&keys.entries)).map(Cow::Owned).collect()

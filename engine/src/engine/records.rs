@@ -359,12 +359,12 @@ impl Engine {
             reply.null_array();
             return Some(());
         }
-        let refusal = |args: &SmallVec<_>| self.refusal(place, acl::split_caller(args).1);
+        let refusal = |args: &SmallVec<_, _>| self.refusal(place, acl::split_caller(args).1);
         if let Some(text) = exec.commands.iter().find_map(refusal) {
             reply.error(&format!("EXECABORT Transaction discarded because of: {text}"));
             return Some(());
         }
-        let is_script = |args: &SmallVec<_>| {
+        let is_script = |args: &SmallVec<_, _>| {
             let name = acl::split_caller(args).1.first();
             name.is_some_and(|name| {
                 ["EVAL", "EVALSHA"].iter().any(|it| command::is_option(name, it))
@@ -516,8 +516,8 @@ fn answer_busy(header: &RecordHeader, out: &mut Outcomes) {
 
 /// The parsed body of an Exec record.
 struct ExecBody<'a> {
-    watches: SmallVec<[(u32, u64); 4]>,
-    commands: Vec<SmallVec<[&'a [u8]; 8]>>,
+    watches: SmallVec<(u32, u64), 4>,
+    commands: Vec<SmallVec<&'a [u8], 8>>,
 }
 
 impl<'a> ExecBody<'a> {

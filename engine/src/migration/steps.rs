@@ -168,7 +168,7 @@ impl Engine {
 }
 
 /// For its lane and each of its keys, whether it moves. BLMOVE has a key that it does not wait for.
-fn leaving(waiter: &Waiter, selection: &Selection) -> SmallVec<[bool; 8]> {
+fn leaving(waiter: &Waiter, selection: &Selection) -> SmallVec<bool, 8> {
     let mut args = SmallVec::new();
     let spec =
         parse_array(&waiter.command, &mut args).ok().and_then(|_| command::lookup(args.first()?));

@@ -5,7 +5,7 @@ use super::host::{Failure, Registered};
 use super::library;
 use super::shebang::Flags;
 use super::vm::{OWN_SOURCE, Raised, Shared, error_at_caller, raised_of};
-use super::{bits, json, log, meter, msgpack, strings, structs};
+use super::{bits, fields, json, log, meter, msgpack, strings, structs};
 use holdfast_proto::command::{self as table, Edition};
 use holdfast_proto::sha1;
 use mlua::{Error, Function, IntoLuaMulti, Lua, MultiValue, Table, Value};
@@ -135,7 +135,7 @@ pub(super) fn wrong_type(
 }
 
 /// The arguments as a slice can be matched.
-fn items(args: &MultiValue) -> SmallVec<[&Value; 4]> {
+fn items(args: &MultiValue) -> SmallVec<&Value, 4> {
     args.iter().collect()
 }
 
@@ -180,7 +180,7 @@ pub(super) fn string_arg(
     args: &MultiValue,
     position: usize,
     function: &str,
-) -> mlua::Result<mlua::String> {
+) -> mlua::Result<mlua::LuaString> {
     let text = match args.get(position - 1) {
         Some(Value::String(text)) => Some(text.clone()),
         Some(number @ (Value::Integer(_) | Value::Number(_))) => {
@@ -330,7 +330,7 @@ fn named_registration(
 ) -> mlua::Result<(library::Function, Function)> {
     let (mut name, mut callback, mut description) = (None, None, None);
     let mut flags = Flags::default();
-    named.for_each(|key: Value, value: Value| {
+    fields::each(named, |key, value| {
         let key = match key {
             Value::String(key) => key,
             Value::Integer(_) | Value::Number(_) => {
@@ -418,7 +418,7 @@ fn call(lua: &Lua, shared: &Shared, args: &MultiValue, raise: bool) -> mlua::Res
         return failed(text.to_vec());
     }
     shared.meter.charge(CALL_COST + ARGUMENT_COST * args.len() as u64)?;
-    let mut owned: SmallVec<[Argument<'_>; 8]> = SmallVec::new();
+    let mut owned: SmallVec<Argument, 8> = SmallVec::new();
     for arg in args {
         let Some(argument) = Argument::of(arg) else {
             let text = b"ERR Lua redis lib command arguments must be strings or integers";
@@ -426,7 +426,7 @@ fn call(lua: &Lua, shared: &Shared, args: &MultiValue, raise: bool) -> mlua::Res
         };
         owned.push(argument);
     }
-    let slices: SmallVec<[&[u8]; 8]> = owned.iter().map(Argument::bytes).collect();
+    let slices: SmallVec<&[u8], 8> = owned.iter().map(Argument::bytes).collect();
     let bytes: usize = slices.iter().map(|argument| argument.len()).sum();
     shared.charge_from(4, bytes as u64 / ARGUMENT_BYTES_PER_INSTRUCTION)?;
     let mut host = shared.host();
@@ -448,14 +448,14 @@ fn call(lua: &Lua, shared: &Shared, args: &MultiValue, raise: bool) -> mlua::Res
 }
 
 /// An argument of redis.call.
-enum Argument<'a> {
-    Text(mlua::BorrowedBytes<'a>),
+enum Argument {
+    Text(mlua::BorrowedBytes),
     Number(String),
 }
 
-impl<'a> Argument<'a> {
+impl Argument {
     /// Integers are written as such, other numbers with 17 digits.
-    fn of(value: &'a Value) -> Option<Self> {
+    fn of(value: &Value) -> Option<Self> {
         Some(match value {
             Value::String(text) => Self::Text(text.as_bytes()),
             Value::Integer(number) => Self::Number(number.to_string()),
@@ -560,7 +560,7 @@ fn acl_check_cmd(shared: &Shared, args: &MultiValue) -> mlua::Result<bool> {
         let text = "Lua redis lib command arguments must be strings or integers";
         return Err(reply_error(text));
     };
-    let slices: SmallVec<[&[u8]; 8]> = arguments.iter().map(Argument::bytes).collect();
+    let slices: SmallVec<&[u8], 8> = arguments.iter().map(Argument::bytes).collect();
     match table::resolve(slices[0], slices.get(1).copied()) {
         Ok(spec) => Ok(shared.host().may_run(spec, &slices, &shared.meter)),
         Err(_) => Err(reply_error("Invalid command passed to redis.acl_check_cmd()")),

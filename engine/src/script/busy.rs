@@ -80,7 +80,7 @@ impl BusyScript {
     pub fn break_off(&self, run: u32) -> bool {
         let order = |state| matches!(state, BEGINS | LOGGED | KILLED).then_some(KILLED);
         self.run() == Some(run)
-            && self.state.fetch_update(Ordering::AcqRel, Ordering::Acquire, order).is_ok()
+            && self.state.try_update(Ordering::AcqRel, Ordering::Acquire, order).is_ok()
     }
 
     pub(crate) fn begin(&self, what: Busy) {

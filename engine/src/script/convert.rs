@@ -1,5 +1,6 @@
 //! Replies into Lua values and back, as Redis converts them (`script_lua.c`).
 
+use super::fields;
 use super::meter::Meter;
 use super::vm::{FETCH_COST, Raised};
 use holdfast_proto::resp::encode;
@@ -242,7 +243,7 @@ impl Writer<'_> {
         let start = self.out.len();
         let mut count = 0;
         // The closure fails only to end the walk.
-        let _ = content.for_each(|key: Value, value: Value| {
+        let _ = fields::each(content, |key, value| {
             if self.overflow && self.meter.level() >= 7 {
                 return Err(Raised::Stopped.into());
             }

@@ -79,7 +79,7 @@ pub(super) struct Host {
     /// Commands that write are refused: the shard has too few replicas.
     no_replicas: bool,
     /// The slots of the keys that the script was given, in order, if it may touch no others.
-    slots: Option<SmallVec<[Slot; 4]>>,
+    slots: Option<SmallVec<Slot, 4>>,
     /// By which the slots of keys are found.
     rules: Option<Arc<Placement>>,
     /// Whose rights the commands need; `None` has all.
@@ -196,7 +196,7 @@ impl Host {
         let space = ctx.keys.space();
         self.rules = space.scripting.rules.take();
         self.slots = space.scripting.own_slots.then(|| {
-            let mut slots: SmallVec<_> =
+            let mut slots: SmallVec<_, _> =
                 keys.iter().map(|key| self.slot_of(self.db, key)).collect();
             slots.extend(self.rules.as_ref().and_then(|rules| rules.slot_of_database(self.db)));
             slots.sort_unstable();

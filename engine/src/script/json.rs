@@ -1,6 +1,7 @@
 //! The `cjson` library: JSON as lua-cjson 2.1.0 writes and reads it, its limits and texts included.
 
 use super::api::{bad_argument, integer_arg, string_arg, type_name};
+use super::fields;
 use super::meter::Meter;
 use super::number;
 use super::vm::{FETCH_COST, Shared, error_at_caller};
@@ -211,7 +212,7 @@ fn encode(
     shared: &Shared,
     config: Config,
     args: &MultiValue,
-) -> mlua::Result<mlua::String> {
+) -> mlua::Result<mlua::LuaString> {
     if args.len() != 1 {
         return Err(bad_argument(lua, 1, "encode", "expected 1 argument"));
     }
@@ -334,7 +335,7 @@ impl Encoder<'_> {
     fn array_len(&self, table: &Table) -> mlua::Result<Option<i64>> {
         let (mut items, mut max) = (0i64, 0.0f64);
         // Stops at the first key that is none: an error that nobody sees.
-        let walked = table.for_each(|key: Value, _: Value| {
+        let walked = fields::each(table, |key, _| {
             let index = match key {
                 Value::Integer(index) => index as f64,
                 Value::Number(index) => index,
@@ -379,7 +380,7 @@ impl Encoder<'_> {
     fn object(&mut self, table: &Table, depth: i64) -> mlua::Result<()> {
         self.out.push(b'{');
         let start = self.out.len();
-        table.for_each(|key: Value, value: Value| {
+        fields::each(table, |key, value| {
             if self.out.len() > start {
                 self.out.push(b',');
             }

@@ -28,6 +28,7 @@ mod busy;
 mod cache;
 pub(crate) mod command;
 mod convert;
+mod fields;
 mod host;
 mod json;
 mod kept;

@@ -1,6 +1,7 @@
 //! The `cmsgpack` library: MessagePack as lua-cmsgpack 0.4.0 writes and reads it.
 
 use super::api::{integer_arg, string_arg};
+use super::fields;
 use super::meter::Meter;
 use super::vm::{FETCH_COST, Shared, error_at_caller};
 use mlua::{Lua, MultiValue, Table, Value};
@@ -50,7 +51,7 @@ fn optional(lua: &Lua, args: &MultiValue, position: usize, function: &str) -> ml
 
 // ---- packing -------------------------------------------------------------------------------------
 
-fn pack(lua: &Lua, shared: &Shared, args: &MultiValue) -> mlua::Result<mlua::String> {
+fn pack(lua: &Lua, shared: &Shared, args: &MultiValue) -> mlua::Result<mlua::LuaString> {
     if args.is_empty() {
         let text = "bad argument #0 to 'pack' (MessagePack pack needs input.)";
         return Err(error_at_caller(lua, text));
@@ -162,7 +163,7 @@ impl Packer<'_> {
 
     fn table(&mut self, table: &Table, depth: usize) -> mlua::Result<()> {
         let (mut count, mut max, mut array) = (0u64, 0.0, true);
-        table.for_each(|key: Value, _: Value| {
+        fields::each(table, |key, _| {
             count += 1;
             let number = match &key {
                 Value::Integer(number) => Some(*number as f64),
@@ -187,7 +188,7 @@ impl Packer<'_> {
             _ => self.header(count as usize, 0xde),
         }
         // Pair by pair: all of them at once would be more references than there may be.
-        table.for_each(|key: Value, value: Value| {
+        fields::each(table, |key, value| {
             self.value(&key, depth + 1)?;
             self.value(&value, depth + 1)
         })

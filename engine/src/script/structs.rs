@@ -116,7 +116,7 @@ impl<'a> Format<'a> {
     }
 }
 
-fn pack(lua: &Lua, shared: &Shared, args: &MultiValue) -> mlua::Result<mlua::String> {
+fn pack(lua: &Lua, shared: &Shared, args: &MultiValue) -> mlua::Result<mlua::LuaString> {
     // The original puts a nil behind its arguments.
     let mut args = args.clone();
     if !args.is_empty() {

@@ -105,7 +105,7 @@ impl Trial {
     pub fn run(&self, data: Lent, lender: Box<dyn Lender>) -> (Lent, Option<String>) {
         hash::enter(self.hash_seed);
         let Lent(mut space) = data;
-        let mut args: SmallVec<[&[u8]; 8]> = SmallVec::new();
+        let mut args: SmallVec<&[u8], 8> = SmallVec::new();
         if parse_array(&self.body, &mut args).is_err() || args.is_empty() {
             return (Lent(space), None);
         }

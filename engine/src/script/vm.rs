@@ -11,7 +11,8 @@ use super::trial::{self, Turns};
 use crate::config::SCRIPT_MEMORY_MAX;
 use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::text;
-use mlua::{ChunkMode, Error, Function, Lua, LuaOptions, MultiValue, StdLib, Table, Value};
+use mlua::chunk::ChunkMode;
+use mlua::{Error, Function, Lua, LuaOptions, MultiValue, StdLib, Table, Value};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -32,6 +33,8 @@ const KEPT_WORK_MAX: u64 = COMPILE_BUDGET + COMPILE_BUDGET / 2;
 const CHEAP_WORK_MAX: u64 = COMPILE_BUDGET / 20;
 /// Instructions for a value that code of ours takes out of a table.
 pub(super) const FETCH_COST: u64 = 8;
+/// What counts for a traceback that the stack had no room for, in whatever words the binding says so.
+const NO_TRACEBACK_BYTES: usize = 38;
 
 /// Why code in the interpreter was stopped by code of ours. Goes through Lua as an error value.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -70,7 +73,10 @@ pub(super) fn raised_of(error: &Error) -> Raised {
 /// What an error holds outside of the interpreter, whose collector is in no hurry for what it does not see.
 fn bytes_of(error: &Error) -> usize {
     match error {
-        Error::CallbackError { traceback, cause } => traceback.len() + bytes_of(cause),
+        Error::CallbackError { traceback, cause } => {
+            let is_written = traceback.starts_with("stack traceback:");
+            bytes_of(cause) + if is_written { traceback.len() } else { NO_TRACEBACK_BYTES }
+        }
         other => match other.downcast_ref() {
             Some(Raised::Text(text) | Raised::Reply(text)) => text.len(),
             _ => 0,

@@ -563,7 +563,7 @@ fn single(bytes: &[u8]) -> Packed {
 }
 
 fn remove_equal(packed: &mut Packed, item: Item<'_>, limit: usize, end: End) -> usize {
-    let mut found: smallvec::SmallVec<[usize; 8]> = match end {
+    let mut found: smallvec::SmallVec<usize, 8> = match end {
         End::Front => {
             let mut from = packed.first();
             let next = || packed.find(from?, item, 1).inspect(|at| from = packed.next(*at));

@@ -215,7 +215,7 @@ impl InProcess {
         let mut body = Vec::new();
         encode::command(&mut body, keys.iter().map(Vec::as_slice));
         let versions = self.read(client, ReadOp::WatchVersions, &body).expect("a read");
-        for version in versions.chunks_exact(12) {
+        for version in versions.as_chunks::<12>().0 {
             let index = u32::from_le_bytes(version[..4].try_into().unwrap());
             let version = u64::from_le_bytes(version[4..].try_into().unwrap());
             self.sessions[client].watches.push((index, version));

@@ -6,6 +6,7 @@
 
 mod advisories;
 mod corpus;
+mod costs;
 mod functions;
 mod limits;
 mod memory;

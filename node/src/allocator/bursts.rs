@@ -20,7 +20,7 @@ const BLOAT_BYTES: u64 = 64 << 20;
 pub(crate) async fn run(node: Arc<NodeShared>) {
     let (mut trimmed_at, mut used_max, mut before) = (0, 0, (0, 0, 0));
     let mut alarm = Alarm::new();
-    for round in 1u64.. {
+    for round in 1..=u64::MAX {
         alarm.until_next(PERIOD).await;
         let (mut written, mut reads, mut used) = (0, 0, 0);
         for handle in node.shards.all() {

@@ -146,7 +146,7 @@ impl Shell {
 
     /// Has the messages leave, then what is to be written written. Says which writes are done already: the last of
     /// each shard.
-    fn flush(&mut self) -> SmallVec<[(ShardId, u64); 4]> {
+    fn flush(&mut self) -> SmallVec<(ShardId, u64), 4> {
         // What others wait for goes first: the followers' work overlaps our own log write.
         self.transport.flush();
         let mut done = SmallVec::new();

@@ -435,7 +435,7 @@ fn is_clients(entry: &Committed, number: u32) -> bool {
 
 /// What an operator may know of a record: no keys and no values.
 fn describe(header: &RecordHeader, body: &[u8]) -> String {
-    let mut args: SmallVec<[&[u8]; 8]> = SmallVec::new();
+    let mut args: SmallVec<&[u8], 8> = SmallVec::new();
     let what = if header.worker == WorkerId::SHARD {
         format!("a record of the shard's own ({:?})", header.op)
     } else if header.op == RecordOp::Command && parse_array(body, &mut args).is_ok() {

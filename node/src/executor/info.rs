@@ -113,7 +113,7 @@ impl NodeCommand {
 }
 
 /// The arguments of a RESP array, as the client sent them; none if it is not one.
-pub(crate) fn args_of(body: &[u8]) -> SmallVec<[&[u8]; 8]> {
+pub(crate) fn args_of(body: &[u8]) -> SmallVec<&[u8], 8> {
     let mut args = SmallVec::new();
     if parse_array(body, &mut args).is_err() {
         args.clear();

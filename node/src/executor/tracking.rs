@@ -25,7 +25,7 @@ const KEY_BYTES: usize = 80;
 /// So much of one record is told however little memory is left: to have all forgotten takes nearly as much.
 const FEW_NAMES_BYTES: usize = 4096;
 
-type Readers = SmallVec<[WorkerId; 2]>;
+type Readers = SmallVec<WorkerId, 2>;
 
 /// What counts of a key besides [`KEY_BYTES`].
 fn bytes_of(key: &[u8], readers: &Readers) -> usize {

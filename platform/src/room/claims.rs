@@ -107,7 +107,7 @@ impl Claims {
     /// A look may have come between a claim and its failure; it then counts until the next.
     fn take_back(&self, bytes: u64) {
         let less = |claimed: u64| Some(claimed.saturating_sub(bytes));
-        let _ = self.since_look.fetch_update(Ordering::SeqCst, Ordering::SeqCst, less);
+        let _ = self.since_look.try_update(Ordering::SeqCst, Ordering::SeqCst, less);
     }
 }
 

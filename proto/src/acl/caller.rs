@@ -93,7 +93,7 @@ mod tests {
         assert!(matches!(decoded, Ok(Decoded::Request(request)) if request.raw == canonical));
         let caller = Caller { name: b"joe", permissions: b"~a* -@all +eval" };
         for wrapped in [caller.wrap(&sent, 4), wrap_in_rules("rules", &sent)] {
-            let mut args: SmallVec<[&[u8]; 8]> = SmallVec::new();
+            let mut args: SmallVec<&[u8], 8> = SmallVec::new();
             parse_array(&wrapped, &mut args).unwrap();
             assert_eq!(split_caller(&args).1, command);
         }
@@ -106,7 +106,7 @@ mod tests {
         encode::command(&mut raw, command.iter().copied());
         let caller = Caller { name: b"joe", permissions: b"~a* -@all +eval" };
         let wrapped = caller.wrap(&raw, command.len());
-        let mut args: SmallVec<[&[u8]; 8]> = SmallVec::new();
+        let mut args: SmallVec<&[u8], 8> = SmallVec::new();
         assert_eq!(parse_array(&wrapped, &mut args).unwrap(), wrapped.len());
         assert_eq!(split_caller(&args), (Some(caller), &command[..]));
         assert_eq!(split_caller(&command), (None, &command[..]));

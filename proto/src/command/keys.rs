@@ -15,7 +15,7 @@ pub struct KeyPosition {
 }
 
 /// The keys of a command in the order of its specifications. A key may stand there twice.
-pub type KeyPositions = SmallVec<[KeyPosition; 4]>;
+pub type KeyPositions = SmallVec<KeyPosition, 4>;
 
 /// Why a command's keys cannot be told. The texts are those of COMMAND GETKEYS.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]

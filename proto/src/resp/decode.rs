@@ -81,7 +81,7 @@ impl RawRequest {
 
 /// Where the arguments of a request are in its raw bytes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Args(SmallVec<[(u32, u32); 8]>);
+pub struct Args(SmallVec<(u32, u32), 8>);
 
 impl Args {
     /// The arguments of `raw`, which is one whole request.
@@ -454,7 +454,7 @@ fn decode_inline(buf: &mut BytesMut, limits: &Limits) -> Result<Inline, Protocol
 /// array are an error.
 pub fn parse_array<'a>(
     raw: &'a [u8],
-    out: &mut SmallVec<[&'a [u8]; 8]>,
+    out: &mut SmallVec<&'a [u8], 8>,
 ) -> Result<usize, ProtocolError> {
     out.clear();
     for_each_argument(raw, |start, end| out.push(&raw[start..end]))

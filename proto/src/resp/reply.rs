@@ -125,7 +125,7 @@ pub fn parse(raw: &Bytes) -> Result<Value, ReplyError> {
 pub struct ReplyScanner {
     at: usize,
     /// Per open aggregate: elements still to come. Never holds a zero.
-    open: SmallVec<[u64; 8]>,
+    open: SmallVec<u64, 8>,
 }
 
 impl ReplyScanner {

@@ -6,22 +6,26 @@ use index_vec::define_index_type;
 define_index_type! {
     /// Of a client's connection. Used again after it has closed: what outlasts a turn keeps the generation too.
     pub struct ClientIndex = u32;
+    MAX_INDEX = u32::MAX as usize;
 }
 
 define_index_type! {
     /// Of the link to a node.
     pub struct LinkIndex = u32;
+    MAX_INDEX = u32::MAX as usize;
     DISPLAY_FORMAT = "{}";
 }
 
 define_index_type! {
     /// Of a shard in the router; not its id.
     pub struct ShardIndex = u16;
+    MAX_INDEX = u16::MAX as usize;
 }
 
 define_index_type! {
     /// Of an unanswered request.
     pub struct RequestIndex = u32;
+    MAX_INDEX = u32::MAX as usize;
 }
 
 impl ClientIndex {

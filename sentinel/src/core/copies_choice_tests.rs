@@ -1,6 +1,7 @@
 //! Which copy moves or goes: by memory, by stores for backups, and after a roll call.
 
 use super::*;
+use std::assert_matches;
 
 #[test]
 fn copies_leave_a_crowded_node_one_at_a_time() {
@@ -20,7 +21,7 @@ fn copies_leave_a_crowded_node_one_at_a_time() {
     assert_eq!(relief(&cluster.view), Some((ShardId(1), RaftId(13))));
     cluster.catches_up(5);
     let (_, taken) = cluster.until(400).unwrap();
-    assert!(matches!(&taken, Command::TakePlace(take) if take.old_raft_id == 13), "{taken:?}");
+    assert_matches!(&taken, Command::TakePlace(take) if take.old_raft_id == 13, "{taken:?}");
     cluster.apply(taken).unwrap();
     let next = Crowding::of(&cluster.view.topology).relief(&cluster.view, Some(1));
     assert_eq!(next, None, "node 3 still has both, but one is leaving");
@@ -81,7 +82,7 @@ fn a_reserve_whose_crowded_node_is_killed_makes_way_for_one_that_fits() {
     let (_, dropped) = cluster.until(11).expect("it goes");
     cluster.apply(dropped).unwrap();
     let (_, begun) = cluster.until(12).expect("another reserve");
-    assert!(matches!(&begun, Command::AddReserve(add) if add.node == 5), "{begun:?}");
+    assert_matches!(&begun, Command::AddReserve(add) if add.node == 5, "{begun:?}");
 }
 
 #[test]
@@ -108,7 +109,7 @@ fn a_primary_in_the_zone_of_that_copy_goes_before_another_zone_does() {
     topology.nodes[1].stores_backups = true;
     topology.nodes[2].zone = "other".to_owned();
     let (_, fewer) = cluster.until(1).unwrap();
-    assert!(matches!(&fewer, Command::GiveUpPlace(place) if place.raft_id == 11), "{fewer:?}");
+    assert_matches!(&fewer, Command::GiveUpPlace(place) if place.raft_id == 11, "{fewer:?}");
 }
 
 #[test]
@@ -132,19 +133,19 @@ fn no_copy_goes_before_the_others_have_stored_an_entry() {
         assert_eq!(cluster.until(60), None);
         cluster.frozen.clear();
         cluster.write_entry();
-        assert!(matches!(cluster.until(61), Some((_, Command::GiveUpPlace(_)))));
+        assert_matches!(cluster.until(61), Some((_, Command::GiveUpPlace(_))));
     }
 }
 
 #[test]
 fn a_primary_that_does_not_know_that_order_is_done_without() {
-    let goes_at = |knows| {
+    let goes_at = |knows: bool| {
         let mut cluster = cluster(0);
         topology_mut(&mut cluster.view).spec.as_mut().unwrap().replicas = 1;
         (1..60).find(|second| {
             let changes = cluster.copies.next(Duration::from_secs(*second), &cluster.view);
             let refusal = v1::OrderReply::default();
-            cluster.copies.roll_calls.hear(ShardId(SHARD), Some(&refusal).filter(|_| knows));
+            cluster.copies.roll_calls.hear(ShardId(SHARD), knows.then_some(&refusal));
             !changes.is_empty()
         })
     };
@@ -156,10 +157,10 @@ fn a_shard_without_a_store_gets_a_copy_on_a_node_with_one() {
     let mut cluster = cluster(2);
     topology_mut(&mut cluster.view).nodes[3].stores_backups = true;
     let (_, begun) = cluster.until(100).unwrap();
-    assert!(matches!(&begun, Command::AddReserve(add) if add.node == 4), "{begun:?}");
+    assert_matches!(&begun, Command::AddReserve(add) if add.node == 4, "{begun:?}");
     cluster.apply(begun).unwrap();
     cluster.catches_up(4);
-    assert!(matches!(cluster.until(101), Some((_, Command::TakePlace(_)))));
+    assert_matches!(cluster.until(101), Some((_, Command::TakePlace(_))));
 }
 
 #[test]
@@ -190,7 +191,7 @@ fn a_copy_keeps_its_place_until_what_its_heir_lacks_is_archived() {
     assert_eq!(cluster.until(10), None);
     cluster.view.archived.insert(ShardId(SHARD), 40);
     status_mut(&mut cluster.view, 4).applied_index = 45;
-    assert!(matches!(cluster.until(11), Some((_, Command::TakePlace(_)))));
+    assert_matches!(cluster.until(11), Some((_, Command::TakePlace(_))));
 }
 
 /// Node 4 has made its copy, and lacks entries that are not archived.
@@ -213,7 +214,7 @@ fn a_further_copy_votes_when_what_it_lacks_is_archived() {
     });
     assert_eq!(cluster.until(60), None);
     cluster.view.archived.insert(ShardId(SHARD), 40);
-    assert!(matches!(cluster.until(61), Some((_, Command::TakePlace(_)))));
+    assert_matches!(cluster.until(61), Some((_, Command::TakePlace(_))));
 }
 
 #[test]
@@ -222,5 +223,5 @@ fn a_shard_that_lacks_a_copy_waits_for_the_archive_only_shortly() {
     cluster.down(3);
     assert_eq!(cluster.until(4), None);
     assert_eq!(cluster.copies.awaited_in_archive().into_values().collect::<Vec<_>>(), [40]);
-    assert!(matches!(cluster.until(8), Some((_, Command::TakePlace(_)))));
+    assert_matches!(cluster.until(8), Some((_, Command::TakePlace(_))));
 }

@@ -33,7 +33,7 @@ impl Command {
     }
 
     fn parse(body: &[u8]) -> Option<(Self, usize)> {
-        let mut args: SmallVec<[&[u8]; 8]> = SmallVec::new();
+        let mut args: SmallVec<&[u8], 8> = SmallVec::new();
         let len = parse_array(body, &mut args).ok()?;
         let (caller, args) = acl::split_caller(&args);
         let user = caller.map(|caller| String::from_utf8_lossy(caller.name).into_owned());

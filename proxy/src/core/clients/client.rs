@@ -161,7 +161,7 @@ pub(crate) struct Client {
     /// Since when a shard without a primary keeps it from going on. What it sent since is answered when the
     /// first of it is: the deadline is not the sum of many.
     pub(crate) held_since_us: Option<u64>,
-    pub(crate) last_writes: SmallVec<[LastWrite; 1]>,
+    pub(crate) last_writes: SmallVec<LastWrite, 1>,
     /// The low bits of the epoch of the map by which its requests were routed.
     pub(crate) map_epoch: u32,
     /// What its writes must not overtake.

@@ -24,7 +24,7 @@ struct OpenRead {
 /// outstanding, and now and then before.
 #[derive(Default)]
 pub(crate) struct OpenReads {
-    reads: SmallVec<[OpenRead; 1]>,
+    reads: SmallVec<OpenRead, 1>,
     /// Bits of the slots that are read, once there are many reads.
     slots: Option<Box<[u64; WORDS]>>,
     spanning: bool,

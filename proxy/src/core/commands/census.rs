@@ -20,7 +20,7 @@ const KINDS_MAX: usize = 256;
 const PREFIX_LEN_MAX: usize = 32;
 
 /// Command, database, and the prefix of all keys (or nothing).
-type Kind = (&'static str, u16, SmallVec<[u8; PREFIX_LEN_MAX]>);
+type Kind = (&'static str, u16, SmallVec<u8, PREFIX_LEN_MAX>);
 
 /// Of each kind, how often it came and when last.
 #[derive(Default)]
@@ -42,7 +42,7 @@ impl<'a> Footprint<'a> {
         spec: &'static CommandSpec,
         request: &'a RawRequest,
     ) {
-        let args: SmallVec<[&[u8]; 16]> = request.iter().collect();
+        let args: SmallVec<&[u8], 16> = request.iter().collect();
         let keys = command::keys(spec, &args).unwrap_or_default();
         for key in keys.iter().map(|key| args[key.index as usize]) {
             self.add_slot(rules.slot_of(db, key));

@@ -81,7 +81,7 @@ impl WorkerCore {
 
     /// A script has run a command.
     pub(crate) fn handle_called(&mut self, db: u16, command: &[u8]) {
-        let mut args: SmallVec<[&[u8]; 8]> = SmallVec::new();
+        let mut args: SmallVec<&[u8], 8> = SmallVec::new();
         if parse_array(command, &mut args).is_ok() {
             self.show(db, format_args!("lua"), args.into_iter());
         }

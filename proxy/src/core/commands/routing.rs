@@ -117,7 +117,7 @@ impl WorkerCore {
         if is_plain {
             return self.route_slot(self.settings.colocation_rules.slot_of(db, request.arg(1)));
         }
-        let args: SmallVec<[&[u8]; 16]> = request.iter().collect();
+        let args: SmallVec<&[u8], 16> = request.iter().collect();
         self.locator().route(db, spec, &args)
     }
 
@@ -132,7 +132,7 @@ impl WorkerCore {
         spec: &'static CommandSpec,
         request: &RawRequest,
     ) -> bool {
-        let args = || request.iter().collect::<SmallVec<[&[u8]; 16]>>();
+        let args = || request.iter().collect::<SmallVec<&[u8], 16>>();
         !self.settings.colocation_rules.is_empty() && self.locator().is_pinned(db, spec, &args())
     }
 

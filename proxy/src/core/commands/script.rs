@@ -107,7 +107,7 @@ impl Scripts {
 
     /// A shard says that it does not have the script of an EVALSHA.
     pub(crate) fn forget(&mut self, shard: ShardIndex, command: &[u8]) {
-        let mut args: SmallVec<[&[u8]; 8]> = SmallVec::new();
+        let mut args: SmallVec<&[u8], 8> = SmallVec::new();
         if parse_array(command, &mut args).is_ok()
             && let Some(sha) = split_caller(&args).1.get(1).and_then(|name| sha1::from_hex(name))
         {

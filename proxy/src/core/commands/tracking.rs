@@ -87,7 +87,7 @@ impl Tracking {
 }
 
 /// Clients: index and generation, in order.
-type Readers = SmallVec<[(ClientIndex, u32); 2]>;
+type Readers = SmallVec<(ClientIndex, u32), 2>;
 
 /// Of a worker.
 #[derive(Default)]
@@ -247,7 +247,7 @@ impl WorkerCore {
 
     /// The same for the command with which `raw` begins, if that reads; its length.
     pub(crate) fn invalidate_if_read(&mut self, asker: Asker, raw: &Bytes) -> Option<usize> {
-        let mut args = SmallVec::<[&[u8]; 8]>::new();
+        let mut args = SmallVec::<&[u8], 8>::new();
         let len = parse_array(raw, &mut args).ok()?;
         let (_, args) = split_caller(&args);
         let spec = command::resolve(args.first()?, args.get(1).copied());
@@ -445,7 +445,7 @@ impl WorkerCore {
 fn keys_of(raw: &Bytes) -> Vec<Bytes> {
     let Ok(args) = Args::parse(raw) else { return Vec::new() };
     let request = RawRequest { raw: raw.clone(), args };
-    let args: SmallVec<[&[u8]; 16]> = request.iter().collect();
+    let args: SmallVec<&[u8], 16> = request.iter().collect();
     let (_, args) = split_caller(&args);
     let subcommand = args.get(1).copied();
     let Ok(spec) = command::resolve(args[0], subcommand) else { return Vec::new() };

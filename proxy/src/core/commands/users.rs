@@ -88,7 +88,7 @@ impl Account {
         if self.unrestricted || !is_slow(request.raw.len()) {
             return false;
         }
-        let args: SmallVec<[&[u8]; 16]> = request.iter().collect();
+        let args: SmallVec<&[u8], 16> = request.iter().collect();
         let spec = command::resolve(args[0], args.get(1).copied()).ok();
         let keys = spec.and_then(|spec| command::keys(spec, &args).ok()).unwrap_or_default();
         // Without keys there may be channels.
@@ -411,7 +411,7 @@ impl WorkerCore {
             return false;
         }
         let account = client.account.clone();
-        let args: SmallVec<[&[u8]; 16]> = request.iter().collect();
+        let args: SmallVec<&[u8], 16> = request.iter().collect();
         let Err(text) = self.check_permission(index, &account, resolved.spec, &args) else {
             return false;
         };
@@ -473,7 +473,7 @@ impl WorkerCore {
         budget: &mut Budget,
     ) -> Option<Bytes> {
         let account = self.clients.get(index)?.account.clone();
-        let args: SmallVec<[&[u8]; 16]> = request.iter().collect();
+        let args: SmallVec<&[u8], 16> = request.iter().collect();
         let sub = args.get(1).copied();
         let spec = command::resolve(args[0], sub).ok()?;
         let Err(denied) = account.user.check_paying(spec, &args, &mut |steps| budget.pay(steps))

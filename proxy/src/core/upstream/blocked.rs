@@ -141,7 +141,7 @@ pub(super) fn blocked_bytes(request: &Request) -> usize {
 }
 
 pub(super) fn may_block(request: &Request) -> bool {
-    let mut args = SmallVec::<[&[u8]; 8]>::new();
+    let mut args = SmallVec::<&[u8], 8>::new();
     let spec =
         parse_array(&request.body, &mut args).ok().and_then(|_| command::lookup(args.first()?));
     request.kind == Kind::Write(RecordOp::Command) && spec.is_some_and(|spec| spec.is_blocking())

@@ -392,8 +392,8 @@ impl WorkerCore {
         let mut sums: BTreeMap<String, i64> = BTreeMap::new();
         for part in parts {
             let Ok(Value::Array(fields)) = reply::parse(part) else { continue };
-            for pair in fields.chunks_exact(2) {
-                if let (Some(name), Value::Integer(number)) = (pair[0].as_bytes(), &pair[1]) {
+            for [name, value] in fields.as_chunks().0 {
+                if let (Some(name), Value::Integer(number)) = (name.as_bytes(), value) {
                     *sums.entry(String::from_utf8_lossy(name).into_owned()).or_default() += number;
                 }
             }

@@ -66,7 +66,7 @@ impl Room {
             _ => usize::MAX,
         };
         let with_more = |all: usize| Some(all + more).filter(|all| *all <= max);
-        self.all.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, with_more).ok()?;
+        self.all.0.try_update(Ordering::Relaxed, Ordering::Relaxed, with_more).ok()?;
         Some(Claim { all: self.all.clone(), bytes: more })
     }
 }
