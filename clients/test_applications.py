@@ -13,6 +13,18 @@ BUILT = pathlib.Path(os.environ.get("CARGO_TARGET_DIR", APPS.parent.parent / "ta
 # Where Debian puts the source of Go's libraries.
 GO_LIBRARIES = pathlib.Path("/usr/share/gocode")
 BUILD_SECONDS = 900
+# As in the applications' package.json.
+NODE_VERSION = 26
+
+
+def node_version():
+    """The major version of Node.js; 0 without it or npm."""
+    if not (shutil.which("node") and shutil.which("npm")):
+        return 0
+    return int(subprocess.check_output(["node", "--version"]).lstrip(b"v").split(b".")[0])
+
+
+needs_node = unittest.skipUnless(node_version() >= NODE_VERSION, f"needs Node.js {NODE_VERSION} and npm")
 
 
 def build(name, *line):
@@ -44,7 +56,7 @@ class Applications(unittest.TestCase):
         self.assertEqual(process.returncode, 0, output.decode())
         print(output.decode().strip(), end=" ... ", flush=True)
 
-    @unittest.skipUnless(shutil.which("npm"), "needs Node.js and npm")
+    @needs_node
     def test_a_job_queue_in_node(self):
         folder = build("queue", "npm", "install", "--no-audit", "--no-fund")
         self.survives(folder, "node", "main.js")

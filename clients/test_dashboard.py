@@ -12,7 +12,7 @@ import urllib.error
 import urllib.request
 
 import cluster
-from test_applications import build
+from test_applications import build, needs_node
 from test_operations import until
 
 BROWSERS = ("chromium", "chromium-browser", "google-chrome", "google-chrome-stable")
@@ -234,7 +234,7 @@ class Jobs(unittest.TestCase):
 
 
 class Dashboard(unittest.TestCase):
-    @unittest.skipUnless(shutil.which("npm"), "needs Node.js and npm")
+    @needs_node
     @unittest.skipUnless(any(map(shutil.which, BROWSERS)), "needs chromium")
     def test_pages_and_actions(self):
         folder = build("dashboard", "npm", "install", "--no-audit", "--no-fund")

@@ -10,7 +10,7 @@ import redis
 
 import cluster
 from resp import Holdfast
-from test_applications import build, environment
+from test_applications import build, environment, needs_node
 
 
 def offer(edition):
@@ -163,7 +163,7 @@ class Redis8(unittest.TestCase):
         result = subprocess.run(line, cwd=folder, env=environment(), capture_output=True, timeout=120)
         self.assertEqual(result.returncode, 0, result.stderr.decode())
 
-    @unittest.skipUnless(shutil.which("npm"), "needs Node.js and npm")
+    @needs_node
     def test_node_redis(self):
         folder = build("newer", "npm", "install", "--no-audit", "--no-fund")
         self.is_content(folder, "node", "main.js")

@@ -5,8 +5,8 @@ use cache::connect;
 use redis::{Commands, Connection, RedisResult, Script};
 use std::collections::HashMap;
 use std::io::Read;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 const ENTRIES: u64 = 50;
 const THREADS: u64 = 6;
@@ -44,14 +44,18 @@ impl Shop {
     fn read(&self, cache: &mut Connection, entry: u64) -> RedisResult<()> {
         let least = self.acknowledged.lock().expect("no thread panics").get(&entry).copied();
         let found: (Option<u64>, Option<String>) =
-            cache.hget(format!("cache:{entry}"), &["version", "text"])?;
+            cache.hmget(format!("cache:{entry}"), &["version", "text"])?;
         let (Some(version), Some(text)) = found else {
             self.misses.fetch_add(1, Ordering::Relaxed);
             let version = self.versions[entry as usize].load(Ordering::SeqCst);
             return self.offer(cache, entry, version);
         };
         self.hits.fetch_add(1, Ordering::Relaxed);
-        assert_eq!(text, format!("entry {entry} in version {version}"), "two versions in one entry");
+        assert_eq!(
+            text,
+            format!("entry {entry} in version {version}"),
+            "two versions in one entry"
+        );
         assert!(Some(version) >= least, "entry {entry}: {version} after {least:?}");
         Ok(())
     }

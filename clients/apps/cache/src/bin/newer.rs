@@ -1,6 +1,8 @@
 //! redis-rs' own helpers for fields of hashes that expire, on a cluster that says it is Redis 8.
 
-use redis::{Commands, ExpireOption, Expiry, FieldExistenceCheck, HashFieldExpirationOptions, SetExpiry};
+use redis::{
+    Commands, ExpireOption, Expiry, FieldExistenceCheck, HashFieldExpirationOptions, SetExpiry,
+};
 
 const LATER: i64 = 33_177_117_420;
 
@@ -23,7 +25,8 @@ fn main() -> redis::RedisResult<()> {
     let new = HashFieldExpirationOptions::default()
         .set_existence_check(FieldExistenceCheck::FNX)
         .set_expiration(SetExpiry::EX(1000));
-    let is_set: [bool; 2] = [r.hset_ex("h", &new, &[("d", 4)])?, r.hset_ex("h", &new, &[("d", 5)])?];
+    let is_set: [bool; 2] =
+        [r.hset_ex("h", &new, &[("d", 4)])?, r.hset_ex("h", &new, &[("d", 5)])?];
     assert_eq!(is_set, [true, false]);
     let values: Vec<Option<i64>> = r.hget_ex("h", &["d", "x"], Expiry::PERSIST)?;
     assert_eq!(values, [Some(4), None]);
