@@ -247,6 +247,7 @@ impl Opener {
 mod tests {
     use super::*;
     use proptest::prelude::*;
+    use std::assert_matches;
 
     const SALT: [u8; SALT_BYTES] = [7; SALT_BYTES];
 
@@ -291,7 +292,7 @@ mod tests {
         let sealed = seal("a", &plain);
         assert_eq!(open(&ring(&[1]), "b", &sealed, 99_999), Err(SealError::Damaged));
         let wrong = open(&ring(&[2]), "a", &sealed, 99_999);
-        assert!(matches!(wrong, Err(SealError::WrongKey { wanted, .. }) if wanted == key(1).id()));
+        assert_matches!(wrong, Err(SealError::WrongKey { wanted, .. }) if wanted == key(1).id());
         assert_eq!(open(&ring(&[1]), "a", b"REDIS0011", 5), Err(SealError::NotSealed));
         let segment = SEGMENT_BYTES + TAG_BYTES;
         let (first, second) = (HEADER_BYTES, HEADER_BYTES + segment);

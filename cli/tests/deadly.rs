@@ -9,6 +9,7 @@ use holdfast_proto::resp::reply::Value;
 use holdfast_proto::slot::Slot;
 use holdfast_proto::v1;
 use rustix::process::Signal;
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
@@ -307,7 +308,7 @@ async fn a_backlog_of_slow_writes_goes_with_its_client_and_is_executed_once_for_
         assert_eq!(stays.reply().await.unwrap(), Value::Integer(length));
     }
     let executed = ask(&cluster, &["LLEN", "left"]).await;
-    assert!(matches!(executed, Value::Integer(1..50)), "{executed:?}");
+    assert_matches!(executed, Value::Integer(1..50), "{executed:?}");
     // Each replica has the same, whichever leads.
     assert_eq!(cluster.pids("node"), pids);
     for node in cluster.names("node") {
@@ -347,7 +348,7 @@ async fn kill_within_a_backlog(all: bool) {
         cluster.signal(node, Signal::KILL).unwrap();
     }
     let executed = ask(&cluster, &["LLEN", "left"]).await;
-    assert!(matches!(executed, Value::Integer(0..100)), "{executed:?}");
+    assert_matches!(executed, Value::Integer(0..100), "{executed:?}");
     cluster.wait_healthy(SERVES_WITHIN).await.unwrap();
 }
 
@@ -379,7 +380,7 @@ async fn what_is_behind_a_deadly_record_is_put_off_if_it_is_slow() {
     drop(clients);
     let executed = ask(&cluster, &["LLEN", "left"]).await;
     // None, if they were too late for the log.
-    assert!(matches!(executed, Value::Integer(0..LEFT)), "{executed:?}");
+    assert_matches!(executed, Value::Integer(0..LEFT), "{executed:?}");
     cluster.wait_healthy(SERVES_WITHIN).await.unwrap();
 }
 
@@ -539,7 +540,7 @@ async fn a_change_that_ends_sentinels_does_not_get_into_their_log() {
     }
     println!("sentinels take changes again after {:?}", begun.elapsed());
     let unknown = ask(&cluster, &["ACL", "GETUSER", "deadly"]).await;
-    assert!(matches!(unknown, Value::Null | Value::NullArray), "{unknown:?}");
+    assert_matches!(unknown, Value::Null | Value::NullArray, "{unknown:?}");
 }
 
 /// The one that executed it and told the client is gone; all others would end with it.

@@ -10,6 +10,7 @@ use holdfast_engine::rdb::{crc64, kind};
 use holdfast_proto::resp::reply::Value;
 use holdfast_proto::slot::Slot;
 use rustix::process::Signal;
+use std::assert_matches;
 use std::ops::Range;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -295,7 +296,7 @@ async fn replay_on_each_shard(shards: u32, scripts: &[&str]) {
     let cluster = Cluster::start_in(folder.path(), &options, &environment).await.unwrap();
     let mut client = cluster.connect().await.unwrap();
     for key in &keys {
-        assert!(matches!(client.call(&["INCR", key]).await.unwrap(), Value::Integer(2..)));
+        assert_matches!(client.call(&["INCR", key]).await.unwrap(), Value::Integer(2..));
     }
     let peak = peak_mib(cluster.pids("node")[0]);
     assert!(peak < LIMIT_MIB, "{peak}");
@@ -356,7 +357,7 @@ async fn long_names_that_would_be_copied_again_and_again_end_no_node() {
     client.call(&["CONFIG", "SET", "notify-keyspace-events", "KEm"]).await.unwrap();
     subscriber.call(&["PSUBSCRIBE", "*"]).await.unwrap();
     let name = "x".repeat(40 << 20);
-    assert!(matches!(client.call(&["PUBSUB", "NUMSUB", &name]).await.unwrap(), Value::Error(_)));
+    assert_matches!(client.call(&["PUBSUB", "NUMSUB", &name]).await.unwrap(), Value::Error(_));
     assert!(!matches!(client.call(&["GET", &name]).await.unwrap(), Value::Error(_)));
     let peak = peak_mib(cluster.pids("node")[0]);
     assert!(peak < LIMIT_MIB, "{peak} MiB");
@@ -391,7 +392,7 @@ async fn long_replies_of_writes_on_many_shards_end_no_node() {
                 match client.reply().await.unwrap() {
                     Value::Bulk(value) => assert!(value.len() == BYTES && value.ends_with(b"x")),
                     // A slow machine does not get through all before their deadline.
-                    other => assert!(matches!(other, Value::Error(_)), "{other:?}"),
+                    other => assert_matches!(other, Value::Error(_), "{other:?}"),
                 }
             }
         });
@@ -419,7 +420,7 @@ async fn waiters_get_all_that_one_write_brings_them() {
     }
     writer.call(&["XADD", "s", "*", "f", &element]).await.unwrap();
     for reply in waiters.join_all().await {
-        assert!(matches!(reply.unwrap(), Value::Array(_)));
+        assert_matches!(reply.unwrap(), Value::Array(_));
     }
 }
 

@@ -8,6 +8,7 @@ use holdfast_chaos_tests::harness::Cluster;
 use holdfast_proto::resp::reply::Value;
 use holdfast_proto::v1::StatusReply;
 use rustix::process::Signal;
+use std::assert_matches;
 
 use std::path::Path;
 use std::process::Command;
@@ -108,7 +109,7 @@ async fn an_old_folder_does_not_elect_a_replica_that_lags() {
     cluster.signal("node-2", Signal::KILL).unwrap();
     // For the whole hold deadline, which is many elections long.
     let read = cluster.connect().await.unwrap().call(&["GET", "count"]).await.unwrap();
-    assert!(matches!(read, Value::Error(_)), "{read:?}, and it was {count}");
+    assert_matches!(read, Value::Error(_), "{read:?}, and it was {count}");
     assert!(!holdfast(&cluster, &["recover", "1", "--yes", "shard-1"]).status.success());
 
     cluster.signal("node-3", Signal::CONT).unwrap();

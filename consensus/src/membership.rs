@@ -125,6 +125,7 @@ impl Replica {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::assert_matches;
 
     fn members(voters: &[u64], learners: &[u64]) -> v1::Membership {
         v1::Membership {
@@ -152,8 +153,8 @@ mod tests {
         };
         assert_eq!(change(&[], &[], &[1]), Err(ChangeError::RemovesLeader));
         assert_eq!(change(&[2], &[], &[]), Err(ChangeError::Nothing));
-        assert!(matches!(change(&[5], &[], &[5]), Err(ChangeError::Invalid(_))));
-        assert!(matches!(change(&[], &[2], &[]), Err(ChangeError::Invalid(_))));
+        assert_matches!(change(&[5], &[], &[5]), Err(ChangeError::Invalid(_)));
+        assert_matches!(change(&[], &[2], &[]), Err(ChangeError::Invalid(_)));
         assert_eq!(change(&[4], &[5], &[2]).unwrap().get_changes().len(), 3);
     }
 }

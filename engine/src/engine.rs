@@ -481,7 +481,7 @@ impl Engine {
     /// At most `limit` keys of one hash slot of a database, in no order.
     pub fn keys_in_slot(&self, db: u16, slot: u16, limit: usize) -> Vec<&[u8]> {
         let keys = self.space.dbs.get(usize::from(db)).and_then(|db| db.slot(usize::from(slot)));
-        keys.map_or_else(Vec::new, |keys| {
+        keys.map_or_default(|keys| {
             keys.entries.iter().take(limit).map(crate::table::Keyed::key).collect()
         })
     }

@@ -580,6 +580,7 @@ unsafe fn lengths_field(start: NonNull<Header>) -> *mut Lengths {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::assert_matches;
 
     /// Around the lengths at which the header stops holding them, and at which strings stop being embedded.
     #[test]
@@ -600,7 +601,7 @@ mod tests {
                 let accounted = entry.accounted();
                 entry.set_expire_at(Some(Deadline::after(7)));
                 assert_eq!((entry.key(), entry.expire_at()), (&key[..], Some(Deadline::after(7))));
-                assert!(matches!(entry.value(), ValueRef::Str(bytes) if bytes == expected));
+                assert_matches!(entry.value(), ValueRef::Str(bytes) if bytes == expected);
                 assert_eq!(entry.accounted(), accounted);
             }
             let mut number = Entry::new_int(&key, -5, None);

@@ -48,7 +48,7 @@ impl Kept {
         if reply == b"+OK\r\n" {
             return Self::Ok;
         }
-        let int = reply.strip_prefix(b":").and_then(|rest| rest.strip_suffix(b"\r\n"));
+        let int = reply.strip_circumfix(b":", b"\r\n");
         match int.and_then(crate::num::parse_i64) {
             Some(value) => Self::Int(value),
             None => Self::Bytes(Box::new(Payload(reply.into()))),

@@ -15,7 +15,6 @@ use holdfast_proto::v1;
 use holdfast_proto::v1::checkpoint_source_server::{CheckpointSource, CheckpointSourceServer};
 use holdfast_proto::v1::node_control_server::{NodeControl, NodeControlServer};
 use rustix::io::Errno;
-use std::convert::Infallible;
 use std::io::Read;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -311,7 +310,7 @@ pub(crate) fn follows_others(
 
 impl Service<http::Request<Body>> for Services {
     type Response = http::Response<Body>;
-    type Error = Infallible;
+    type Error = !;
     type Future = BoxFuture<Self::Response, Self::Error>;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {

@@ -128,6 +128,7 @@ impl<R: Read, F: Fn() -> Option<u64>> Read for Metered<'_, R, F> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::assert_matches;
 
     /// A file of strings of these lengths, whose keys are `0`, `1` and so on.
     fn file_of(lengths: &[u32]) -> Vec<u8> {
@@ -144,7 +145,7 @@ mod tests {
     #[test]
     fn a_key_that_does_not_load_is_named_in_a_file_only() {
         let mut file = file_of(&[5, 5]);
-        assert!(matches!(run(&file[..], keys(2), || None), Verdict::Loads));
+        assert_matches!(run(&file[..], keys(2), || None), Verdict::Loads);
         // The kind of the second value.
         file[9 + 8 + 5] = 99;
         let Verdict::Unloadable(found) = run(&file[..], keys(2), || None) else { panic!() };
@@ -157,7 +158,7 @@ mod tests {
     fn keys_that_are_left_out_or_written_twice_are_noticed() {
         for key_count in [1, 3] {
             let verdict = run(&file_of(&[5, 5])[..], keys(key_count), || None);
-            assert!(matches!(verdict, Verdict::Unloadable(Unloadable { key: None, .. })));
+            assert_matches!(verdict, Verdict::Unloadable(Unloadable { key: None, .. }));
         }
     }
 

@@ -9,6 +9,7 @@ use holdfast_proto::frame::{AnswerStatus, ReadOp, ReadRequest, Request, Response
 use holdfast_proto::ids::ShardId;
 use holdfast_proto::slot::Slot;
 use holdfast_proto::v1::PersistenceMode;
+use std::assert_matches;
 use std::time::Duration;
 
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -100,7 +101,7 @@ fn reads_of_a_long_value_are_answered_as_the_link_takes_them() {
     while answered < 30 {
         if let Response::Answer { tag, status, .. } = link.receive(PATIENCE).unwrap() {
             assert_eq!(tag, answered);
-            assert!(matches!(status, AnswerStatus::Reply | AnswerStatus::Busy));
+            assert_matches!(status, AnswerStatus::Reply | AnswerStatus::Busy);
             answered += 1;
         }
     }

@@ -92,6 +92,7 @@ async fn ask(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::assert_matches;
 
     #[tokio::test]
     async fn an_address_that_drops_packets_does_not_hide_the_next_one() {
@@ -140,7 +141,7 @@ mod tests {
         let first = move |_: &str| asked.recv().map(|()| Vec::new()).map_err(io::Error::other);
         let second = |_: &str| Err(io::Error::other("it was looked up again"));
         let all = tokio::join!(biased; ask("shared:1", first), ask("shared:1", second), async { answer.send(()) });
-        assert!(matches!(all, (Ok(_), Ok(_), Ok(()))), "{all:?}");
+        assert_matches!(all, (Ok(_), Ok(_), Ok(())), "{all:?}");
     }
 
     #[tokio::test]

@@ -18,7 +18,7 @@ impl Usage {
         /// USER_HZ is 100 on every Linux that is supported.
         const TICK_US: u64 = 10_000;
         // The name in parentheses may hold blanks; fields are counted from after it (proc(5)).
-        let fields: Vec<u64> = text.rsplit_once(')').map_or_else(Vec::new, |(_, rest)| {
+        let fields: Vec<u64> = text.rsplit_once(')').map_or_default(|(_, rest)| {
             rest.split_ascii_whitespace().map(|field| field.parse().unwrap_or(0)).collect()
         });
         let field = |at: usize| fields.get(at).copied().unwrap_or(0);

@@ -65,6 +65,7 @@ fn byte_of(c: char) -> Option<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::assert_matches;
 
     #[test]
     fn any_bytes_come_back() {
@@ -87,7 +88,7 @@ mod tests {
 
     #[test]
     fn ordinary_text_is_not_copied() {
-        assert!(matches!(of("größer".as_bytes()), Cow::Borrowed("größer")));
-        assert!(matches!(bytes("größer"), Cow::Borrowed(_)));
+        assert_matches!(of("größer".as_bytes()), Cow::Borrowed("größer"));
+        assert_matches!(bytes("größer"), Cow::Borrowed(_));
     }
 }

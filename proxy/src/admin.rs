@@ -105,7 +105,7 @@ async fn run_commands(
     let mut replies = replies.take(internal::REPLIES_BYTES_MAX as u64);
     let (_, read) = tokio::join!(send, replies.read_to_end(&mut answer));
     // Of AUTH and of QUIT; without them the proxy ends, or has too many clients.
-    let inner = answer.strip_prefix(encode::OK).and_then(|rest| rest.strip_suffix(encode::OK));
+    let inner = answer.strip_circumfix(encode::OK, encode::OK);
     match (read, inner) {
         (Ok(_), Some(inner)) => Ok(inner.to_vec()),
         _ => Err(StatusCode::SERVICE_UNAVAILABLE),

@@ -352,7 +352,7 @@ mod tests {
         }
         impl Service<http::Request<Body>> for OtherNode {
             type Response = http::Response<Body>;
-            type Error = std::convert::Infallible;
+            type Error = !;
             type Future = BoxFuture<Self::Response, Self::Error>;
 
             fn poll_ready(

@@ -3,7 +3,6 @@
 //! What it published last would stay: this sentinel would seem to follow a leader, and the nodes and proxies that watch it
 //! would keep an old topology for as long.
 
-use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
@@ -32,7 +31,7 @@ impl Pulse {
     }
 
     /// Until it is dropped.
-    pub(crate) async fn watch(&self, published: watch::Sender<Published>) -> Infallible {
+    pub(crate) async fn watch(&self, published: watch::Sender<Published>) -> ! {
         let mut alarm = Alarm::new();
         loop {
             alarm.until_next(LOOK_EVERY).await;

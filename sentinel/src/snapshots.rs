@@ -79,7 +79,7 @@ impl Snapshots {
         for entry in fs::read_dir(&self.dir)? {
             let path = entry?.path();
             let name = path.file_name().and_then(|n| n.to_str()).unwrap_or_default();
-            let number = name.strip_prefix(PREFIX).and_then(|name| name.strip_suffix(SUFFIX));
+            let number = name.strip_circumfix(PREFIX, SUFFIX);
             if number.and_then(|n| n.parse().ok()).is_some_and(|n: u64| n < index.0) {
                 fs::remove_file(&path)?;
             }

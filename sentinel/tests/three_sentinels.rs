@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used)] // Helpers of tests are tests.
 
+use std::assert_matches;
 use std::path::Path;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -127,7 +128,7 @@ async fn registrations_survive_the_leader_and_a_restart_of_all() {
     assert_eq!(again.id, 1);
     let clone = v1::NodeInfo { id: 1, ..node("copied", 1003) };
     let refused = client.register_node(clone).await.unwrap_err();
-    assert!(matches!(&refused, ClientError::Refused(s) if s.message().contains("copied")));
+    assert_matches!(&refused, ClientError::Refused(s) if s.message().contains("copied"));
 
     topology.wait_for(|t| t.shards.len() == 4).await.unwrap();
     let placed = topology.borrow().clone();
@@ -163,7 +164,7 @@ async fn registrations_survive_the_leader_and_a_restart_of_all() {
     // All go and come back: nothing is lost, ids go on.
     running.into_iter().flatten().for_each(Running::end);
     let unavailable = client.register_proxy(proxy("", 1));
-    assert!(matches!(unavailable.await, Err(ClientError::Unavailable { .. })));
+    assert_matches!(unavailable.await, Err(ClientError::Unavailable { .. }));
     assert_eq!(topology.borrow().proxies.len(), 2, "the watch keeps what it knew");
     let running: Vec<Running> = configs.iter().map(|c| start(c.clone())).collect();
     let last = client.register_proxy(proxy("127.0.0.1:6382", 1)).await.unwrap();
@@ -226,7 +227,7 @@ async fn a_sentinel_that_lost_its_folder_forgets_nothing_and_joins_again() {
     })
     .await;
     let refused = client.change_users(new_user("too early")).await;
-    assert!(matches!(refused, Err(ClientError::Unavailable { .. })), "{refused:?}");
+    assert_matches!(refused, Err(ClientError::Unavailable { .. }), "{refused:?}");
 
     running[1] = start(1);
     until("it votes again", async || {

@@ -2,6 +2,7 @@
 //! also over a connection that breaks. Each is skipped if it is not installed.
 
 use super::*;
+use std::assert_matches;
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::process::{Child, Command, Stdio};
@@ -219,8 +220,8 @@ async fn only_the_store_says_that_an_object_is_missing() {
     let Some(server) = Server::moto() else { return };
     let address = meddle(server.address, vec![Fault::Answer("404 Not Found", "")], None).await;
     let store = Store::open(&server.config("s3://bucket", address)).unwrap();
-    assert!(matches!(store.get("a").await, Err(BackupError::Store { .. })));
-    assert!(matches!(store.get("a").await, Err(BackupError::Missing(_))));
+    assert_matches!(store.get("a").await, Err(BackupError::Store { .. }));
+    assert_matches!(store.get("a").await, Err(BackupError::Missing(_)));
 }
 
 #[tokio::test]

@@ -5,6 +5,7 @@
 use holdfast_backup::archive::{self, Complete, Piece, ShardLog};
 use holdfast_backup::manifest::{self, FORMAT, Manifest, ShardPart};
 use holdfast_backup::{BackupError, KeyRing, Store, StoreConfig, retention, transfer};
+use std::assert_matches;
 use std::io::{self, Read};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -93,7 +94,7 @@ async fn exercise(store: &Store) {
     }
 
     let unfinished = store.manifest(CLUSTER, BACKUP).await.unwrap_err();
-    assert!(matches!(unfinished, BackupError::Missing(_)), "{unfinished}");
+    assert_matches!(unfinished, BackupError::Missing(_), "{unfinished}");
     let mut manifest = manifest();
     let error = store.finish_backup(&manifest).await.unwrap_err().to_string();
     assert!(error.contains("bytes, not 1"), "{error}");

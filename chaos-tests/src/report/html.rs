@@ -259,7 +259,7 @@ fn episodes(out: &mut String, report: &Report) {
          <th>longest wait</th><th></th></tr>",
     );
     for episode in &report.episodes {
-        let healthy = episode.healthy.map_or_else(String::new, |healthy| {
+        let healthy = episode.healthy.map_or_default(|healthy| {
             format!("{:.1} s", healthy.saturating_sub(episode.end) as f64 / 1e9)
         });
         let until = episode.healthy.unwrap_or(episode.end);

@@ -135,6 +135,7 @@ pub(super) fn keys(command: &Command) -> impl Iterator<Item = Bytes> + use<> {
 mod tests {
     use super::super::stream::tests::command;
     use super::*;
+    use std::assert_matches;
 
     fn steps(text: &str) -> Result<Vec<Step>, Refused> {
         route(&Placement::default(), 3, command(text))
@@ -184,7 +185,7 @@ mod tests {
     fn what_is_not_known_is_named() {
         assert_eq!(steps("JSON.SET a $ 1"), Err(Refused::Unknown("JSON.SET".to_owned())));
         assert_eq!(steps("EVAL x 0"), Err(Refused::Unknown("EVAL".to_owned())));
-        assert!(matches!(steps("SORT a BY weight:* STORE b"), Err(Refused::Anew(_))));
+        assert_matches!(steps("SORT a BY weight:* STORE b"), Err(Refused::Anew(_)));
         assert_eq!(steps("SWAPDB 0 1"), Err(Refused::Anew("SWAPDB")));
     }
 

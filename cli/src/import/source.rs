@@ -331,6 +331,7 @@ mod tests {
     use super::*;
     use crate::client::Uri;
     use rustix::fs::{MemfdFlags, SealFlags, fcntl_add_seals, memfd_create};
+    use std::assert_matches;
     use std::os::fd::AsRawFd as _;
 
     #[tokio::test]
@@ -355,7 +356,7 @@ mod tests {
         let mut server = listener.accept().await.unwrap().0;
         server.write_all(b"+\r\n+\r\n+\r\n+FULLRESYNC a 7\r\n$3\r\nrdb*1\r\n").await.unwrap();
         let first = heard.recv().await.unwrap();
-        assert!(matches!(first, News::Snapshot { .. }), "{first:?}");
-        assert!(matches!(heard.recv().await, Some(News::Trouble(_))));
+        assert_matches!(first, News::Snapshot { .. }, "{first:?}");
+        assert_matches!(heard.recv().await, Some(News::Trouble(_)));
     }
 }

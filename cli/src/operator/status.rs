@@ -161,10 +161,10 @@ fn shards_table(status: &StatusReply, topology: &Topology) -> Table {
                 first(slots_text(shard)),
                 names::name(topology, replica.node),
                 role_text(shard, replica, state),
-                state.map_or_else(String::new, |s| {
+                state.map_or_default(|s| {
                     format!("{} entries", newest.saturating_sub(s.applied_index))
                 }),
-                state.map_or_else(String::new, |s| s.keys.to_string()),
+                state.map_or_default(|s| s.keys.to_string()),
             ]);
         }
     }

@@ -320,6 +320,7 @@ impl Seek for LogFileReader {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::assert_matches;
 
     #[test]
     fn nothing_is_cut_off_after_a_read_has_failed() {
@@ -354,10 +355,10 @@ mod tests {
             let files = LogFiles::expecting(vec![folder.path().join(expected)]);
             raft_engine::Engine::open_with_file_system(config, Arc::new(files)).map(drop)
         };
-        assert!(matches!(open("0000000000000001.raftlog"), Err(raft_engine::Error::Io(_))));
+        assert_matches!(open("0000000000000001.raftlog"), Err(raft_engine::Error::Io(_)));
         open("copy.raftlog").unwrap();
         open("0000000000000001.raftlog").unwrap();
-        assert!(matches!(open("0000000000000002.raftlog"), Err(raft_engine::Error::Io(_))));
+        assert_matches!(open("0000000000000002.raftlog"), Err(raft_engine::Error::Io(_)));
     }
 
     fn take_synced() -> Vec<PathBuf> {

@@ -396,6 +396,7 @@ mod tests {
     use super::*;
     use crate::log::memory::MemoryStore;
     use crate::state::Recovery;
+    use std::assert_matches;
 
     const SHARD: ShardId = ShardId(1);
 
@@ -438,9 +439,9 @@ mod tests {
         let run = |index, term| side.decide(SHARD, RaftId(7), Some(&stored(index, term)));
         assert_eq!(run(10, 3), Decision::Run);
         assert_eq!(run(5, 4), Decision::Run, "overwritten by a later leader");
-        assert!(matches!(run(9, 3), Decision::Amnesiac(_)));
+        assert_matches!(run(9, 3), Decision::Amnesiac(_));
         let emptied = side.decide(SHARD, RaftId(7), None);
-        assert!(matches!(emptied, Decision::Amnesiac(_)), "an emptied directory");
+        assert_matches!(emptied, Decision::Amnesiac(_), "an emptied directory");
         // The replacement of that replica has another id.
         assert_eq!(side.decide(SHARD, RaftId(8), None), Decision::Fresh);
     }
@@ -462,7 +463,7 @@ mod tests {
         let side = open(dir.path(), "c", policy, &log);
         assert_eq!(decide(&side), Decision::Cut(0), "power loss");
         let short = side.decide(SHARD, RaftId(7), Some(&stored(9, 3)));
-        assert!(matches!(short, Decision::Amnesiac(_)), "more than the unsynced end is missing");
+        assert_matches!(short, Decision::Amnesiac(_), "more than the unsynced end is missing");
         drop(side);
         let mut side = open(dir.path(), "c", policy, &log);
         assert_eq!(decide(&side), Decision::Cut(0), "and it stays");
@@ -470,7 +471,7 @@ mod tests {
         assert_eq!(decide(&side), Decision::Run);
         side.update(&synced(12, 3)).unwrap();
         side.condemn(SHARD, RaftId(7)).unwrap();
-        assert!(matches!(decide(&side), Decision::Amnesiac(_)), "the leader knew");
+        assert_matches!(decide(&side), Decision::Amnesiac(_), "the leader knew");
     }
 
     /// An operator lets the shard go on from this replica alone, under another id.
@@ -480,11 +481,11 @@ mod tests {
         let mut side = open(dir.path(), "a", SyncPolicy::Always, &log);
         let renamed = StoredState { raft_id: RaftId(8), ..stored(10, 3) };
         let decide = |side: &SideRecord| side.decide(SHARD, RaftId(8), Some(&renamed));
-        assert!(matches!(decide(&side), Decision::Amnesiac(_)), "whose log is this?");
+        assert_matches!(decide(&side), Decision::Amnesiac(_), "whose log is this?");
         side.update(&synced(10, 3)).unwrap();
         assert_eq!(decide(&side), Decision::Run);
         side.condemn(SHARD, RaftId(8)).unwrap();
-        assert!(matches!(decide(&side), Decision::Amnesiac(_)));
+        assert_matches!(decide(&side), Decision::Amnesiac(_));
     }
 
     #[test]

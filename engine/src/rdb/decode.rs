@@ -435,6 +435,7 @@ mod tests {
     use super::super::encode;
     use super::*;
     use proptest::prelude::*;
+    use std::assert_matches;
 
     #[test]
     fn a_string_of_an_engine_may_be_longer_than_any_value() {
@@ -471,10 +472,10 @@ mod tests {
         bytes.extend_from_slice(&(STRING_LEN_MAX as u32).to_be_bytes());
         bytes.extend_from_slice(b"short");
         let mut decoder = Decoder::new(Stream::new(&bytes[..]));
-        assert!(matches!(decoder.string(), Err(Error::Truncated)));
+        assert_matches!(decoder.string(), Err(Error::Truncated));
         assert!(decoder.source.buffer.len() <= READ_LEN);
         let mut decoder = Decoder::new(Slice(&bytes));
-        assert!(matches!(decoder.string(), Err(Error::Truncated)));
+        assert_matches!(decoder.string(), Err(Error::Truncated));
     }
 
     #[test]
@@ -489,7 +490,7 @@ mod tests {
         assert_eq!(stream.checksum(), crc64::update(0, &bytes[..3 + long.len()]));
         assert_eq!(stream.take(4).unwrap(), b"tail");
         assert_eq!(stream.checksum(), crc64::update(0, &bytes));
-        assert!(matches!(stream.take(1), Err(Error::Truncated)));
+        assert_matches!(stream.take(1), Err(Error::Truncated));
     }
 
     #[test]

@@ -4,6 +4,7 @@ use crate::value::Value;
 use crate::value::hash::Hash;
 use crate::value::packed::Packed;
 use crate::value::stream::StreamId;
+use std::assert_matches;
 
 /// A file without checksum.
 fn file(magic: &str, parts: &[&[u8]]) -> Vec<u8> {
@@ -119,9 +120,9 @@ fn only_known_versions_are_opened() {
         assert_eq!(names(&file(magic, &[AFTER])).len(), 1, "{magic}");
     }
     for magic in ["REDIS0000", "REDIS0015", "VALKEY079", "VALKEY082"] {
-        assert!(matches!(items(&file(magic, &[])), Err(Error::Version(_))), "{magic}");
+        assert_matches!(items(&file(magic, &[])), Err(Error::Version(_)), "{magic}");
     }
-    assert!(matches!(items(b"*1\r\n$4\r\nPING\r\n"), Err(Error::Corrupt(_))));
+    assert_matches!(items(b"*1\r\n$4\r\nPING\r\n"), Err(Error::Corrupt(_)));
 }
 
 #[test]
@@ -145,7 +146,7 @@ fn what_is_written_is_read_back() {
     let at = damaged.len() - 12;
     damaged[at] ^= 1;
     assert!(items(&damaged).is_err());
-    assert!(matches!(items(&file[..file.len() - 3]), Err(Error::Truncated)));
+    assert_matches!(items(&file[..file.len() - 3]), Err(Error::Truncated));
 }
 
 #[test]
@@ -171,7 +172,7 @@ fn a_node_may_have_the_back_lengths_of_newer_servers() {
             input.level = level;
             value::read(list[0], &mut input, &EngineLimits::REDIS)
         };
-        assert!(matches!(read(29), Ok(Value::List(list)) if list.len() == 2));
+        assert_matches!(read(29), Ok(Value::List(list)) if list.len() == 2);
         assert!(read(28).is_err());
     }
 }

@@ -4,6 +4,7 @@ use crate::digest::Digest;
 use crate::value::stream::group::{Group, Pending};
 use crate::value::stream::{Stream, StreamId};
 use proptest::prelude::*;
+use std::assert_matches;
 
 const REDIS: EngineLimits = EngineLimits::REDIS;
 /// Nothing is small.
@@ -174,7 +175,7 @@ fn claimed_counts_reserve_nothing() {
         let mut body = vec![kind];
         length(u64::MAX, &mut body);
         body.extend_from_slice(b"\x01a");
-        assert!(matches!(read_body(&body), Err(Error::Truncated)), "kind {kind}");
+        assert_matches!(read_body(&body), Err(Error::Truncated), "kind {kind}");
     }
 }
 
@@ -237,18 +238,18 @@ fn what_is_refused() {
     {
         let mut body = vec![kind];
         string(packed, &mut body);
-        assert!(matches!(read_body(&body), Err(Error::Corrupt(_))));
+        assert_matches!(read_body(&body), Err(Error::Corrupt(_)));
     }
     let mut nan = vec![kind::ZSET_2, 1, 1, b'a'];
     double(f64::NAN, &mut nan);
-    assert!(matches!(read_body(&nan), Err(Error::Corrupt(_))));
-    assert!(matches!(read_body(&[kind::SET, 0]), Err(Error::Corrupt(_))));
-    assert!(matches!(read_body(&[kind::STREAM_LISTPACKS_2]), Err(Error::Truncated)));
+    assert_matches!(read_body(&nan), Err(Error::Corrupt(_)));
+    assert_matches!(read_body(&[kind::SET, 0]), Err(Error::Corrupt(_)));
+    assert_matches!(read_body(&[kind::STREAM_LISTPACKS_2]), Err(Error::Truncated));
     // One entry is claimed and none is there.
     let short = [kind::STREAM_LISTPACKS, 0, 1, 5, 0, 0];
-    assert!(matches!(read_body(&short), Err(Error::Corrupt("stream"))));
-    assert!(matches!(read_body(&[kind::MODULE_2]), Err(Error::NotSupported("modules"))));
-    assert!(matches!(read_body(&[]), Err(Error::Truncated)));
+    assert_matches!(read_body(&short), Err(Error::Corrupt("stream")));
+    assert_matches!(read_body(&[kind::MODULE_2]), Err(Error::NotSupported("modules")));
+    assert_matches!(read_body(&[]), Err(Error::Truncated));
 }
 
 #[test]
@@ -289,8 +290,8 @@ fn the_longest_string_that_bitfield_makes_is_read() {
     let mut body = vec![kind::STRING];
     super::super::encode::length((512 << 20) + 8, &mut body);
     let read = |level| payload::read_at_level(&signed(body.clone()), 0, &REDIS, level, usize::MAX);
-    assert!(matches!(read(12), Err(Error::Corrupt(_))));
-    assert!(matches!(read(13), Err(Error::Truncated)));
+    assert_matches!(read(12), Err(Error::Corrupt(_)));
+    assert_matches!(read(13), Err(Error::Truncated));
 }
 
 #[test]
@@ -376,7 +377,7 @@ fn elements_without_room_are_not_made() {
         (packed(&[kind::ZSET_LISTPACK], 2), IN_ORDER),
     ] {
         let refused = read_within(&body, 22, LEN * each - 1);
-        assert!(matches!(refused, Err(Error::NoRoom)), "kind {}", body[0]);
+        assert_matches!(refused, Err(Error::NoRoom), "kind {}", body[0]);
         for (level, room) in [(22, LEN * each), (21, 0)] {
             let value = read_within(&body, level, room).unwrap();
             assert_eq!(reference(&value).aggregate_len(), Some(LEN));
@@ -390,7 +391,7 @@ fn a_long_element_is_unpacked_only_with_room_for_its_copy() {
     let mut text = Vec::new();
     StringWriter::compressing().string(&vec![b'x'; LEN], &mut text);
     let set = [&[kind::SET, 1][..], &text].concat();
-    assert!(matches!(read_within(&set, 22, LEN + (1 << 20)), Err(Error::NoRoom)));
+    assert_matches!(read_within(&set, 22, LEN + (1 << 20)), Err(Error::NoRoom));
     assert!(read_within(&set, 22, LEN + (5 << 20)).is_ok() && read_within(&set, 21, LEN).is_ok());
     assert!(read_within(&[&[kind::STRING][..], &text].concat(), 22, LEN).is_ok());
 }

@@ -255,7 +255,7 @@ pub(super) fn redis_table_of_load(lua: &Lua, shared: &Shared) -> mlua::Result<Ta
     let missing =
         lua.create_function(move |lua, (_, name): (Value, Value)| -> mlua::Result<()> {
             let len_max = if host.meter.level() >= 27 { 16 << 10 } else { usize::MAX };
-            let name = lua.coerce_string(name)?.map_or_else(String::new, |name| {
+            let name = lua.coerce_string(name)?.map_or_default(|name| {
                 let name = name.as_bytes();
                 String::from_utf8_lossy(&name[..name.len().min(len_max)]).into_owned()
             });

@@ -336,7 +336,7 @@ impl Vm {
             Ok(Some(registered)) => {
                 return Ok(registered.into_iter().map(|function| function.about).collect());
             }
-            Ok(None) => failure.map_or_else(Vec::new, |failure| failure.text),
+            Ok(None) => failure.map_or_default(|failure| failure.text),
             Err(error) => Failure::of(&raised_of(&error)).text,
         };
         Err(format!("Error registering functions: {}", text::quoted(&problem)))

@@ -5,6 +5,7 @@ use crate::common::{TIME_MS, Target};
 use holdfast_engine::{CheckpointStep, Engine, EngineConfig, EvictPolicy, EvictionConfig};
 use holdfast_proto::frame::flags;
 use holdfast_proto::resp::Value;
+use std::assert_matches;
 
 fn checkpoint(engine: &mut Engine) -> Vec<u8> {
     engine.checkpoint_begin();
@@ -431,7 +432,7 @@ fn garbage_of_earlier_scripts_does_not_change_the_order_of_tables() {
 fn garbage_is_collected_while_a_script_runs() {
     let mut engine = Logged::new();
     let texts = "local n = 0 for i = 1, 2000 do n = n + #string.rep(i .. ' ', 200000) end return n";
-    assert!(matches!(engine.eval(texts), Value::Integer(1_000_000_000..)));
+    assert_matches!(engine.eval(texts), Value::Integer(1_000_000_000..));
     engine.call(&[b"SET", b"long", &vec![b'x'; 10_000_000]]);
     let reads = "local n = 0 for i = 1, 100 do n = n + #redis.call('get', 'long') end return n";
     assert_eq!(engine.eval(reads), Value::Integer(1_000_000_000));

@@ -89,7 +89,7 @@ impl Heard {
 
 impl From<&ShardShared> for Heard {
     fn from(shared: &ShardShared) -> Self {
-        let led = shared.mark.get().map_or_else(Vec::new, |mark| mark.led().collect());
+        let led = shared.mark.get().map_or_default(|mark| mark.led().collect());
         let standstill = shared.standstill();
         let stands_before = standstill.filter(|it| !it.lost).map(|it| it.place.index);
         let reached = shared.reached();

@@ -4,7 +4,6 @@ use super::arrivals::Arrivals;
 use super::{Caller, Mtls, Role, Stream};
 use crate::door::{Crowd, Guest, Strangers, internal_strangers_max};
 use hyper_util::rt::TokioIo;
-use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -63,7 +62,7 @@ pub async fn serve<S>(
     service: S,
 ) -> Result<(), tonic::transport::Error>
 where
-    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible, Future = Answer>,
+    S: Service<Request<Body>, Response = Response<Body>, Error = !, Future = Answer>,
     S: Clone + Send + Sync + 'static,
 {
     let (admitted, incoming) = mpsc::channel(1);
@@ -82,7 +81,7 @@ async fn admit(
     mtls: Mtls,
     crowd: Arc<Crowd>,
     admitted: mpsc::Sender<io::Result<Guest>>,
-) -> Infallible {
+) -> ! {
     let strangers = Strangers::new(internal_strangers_max());
     loop {
         let Ok((tcp, _)) = listener.accept().await else {
@@ -104,7 +103,7 @@ async fn admit(
     }
 }
 
-type Answer = BoxFuture<Response<Body>, Infallible>;
+type Answer = BoxFuture<Response<Body>, !>;
 
 /// Refuses a call before its message is read.
 #[derive(Clone)]
@@ -116,13 +115,13 @@ struct Guard<S> {
 
 impl<S> Service<Request<Body>> for Guard<S>
 where
-    S: Service<Request<Body>, Error = Infallible, Future = Answer> + Clone + Send + 'static,
+    S: Service<Request<Body>, Error = !, Future = Answer> + Clone + Send + 'static,
 {
     type Response = Response<Body>;
-    type Error = Infallible;
+    type Error = !;
     type Future = Answer;
 
-    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), !>> {
         self.service.poll_ready(cx)
     }
 

@@ -78,6 +78,7 @@ mod tests {
     use super::*;
     use crate::resp::{Decoded, Limits, decode_request, parse_array};
     use smallvec::SmallVec;
+    use std::assert_matches;
 
     #[test]
     fn no_command_is_smuggled_behind_lines_without_a_line_feed() {
@@ -90,7 +91,7 @@ mod tests {
         let mut canonical = Vec::new();
         encode::command(&mut canonical, command.iter().copied());
         let decoded = decode_request(&mut BytesMut::from(&sent[..]), &Limits::AUTHENTICATED);
-        assert!(matches!(decoded, Ok(Decoded::Request(request)) if request.raw == canonical));
+        assert_matches!(decoded, Ok(Decoded::Request(request)) if request.raw == canonical);
         let caller = Caller { name: b"joe", permissions: b"~a* -@all +eval" };
         for wrapped in [caller.wrap(&sent, 4), wrap_in_rules("rules", &sent)] {
             let mut args: SmallVec<&[u8], 8> = SmallVec::new();

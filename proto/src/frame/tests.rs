@@ -1,4 +1,5 @@
 use super::*;
+use std::assert_matches;
 
 fn header(body_len: u32) -> RecordHeader {
     RecordHeader {
@@ -191,8 +192,8 @@ fn the_hello_of_an_older_proxy_asks_for_no_origins() {
     let mut frame = 59u32.to_le_bytes().to_vec();
     frame.push(KIND_HELLO);
     frame.extend([1; 58]);
-    assert!(matches!(
+    assert_matches!(
         RequestRef::decode(&frame),
         Ok((RequestRef::Hello { origins: false, founding: Founding(0), node: NodeId(0), .. }, 63))
-    ));
+    );
 }

@@ -1,6 +1,7 @@
 use super::*;
 use proptest::prelude::*;
 use redis_protocol::resp2::types::OwnedFrame;
+use std::assert_matches;
 
 fn decode_all(parts: &[&[u8]], limits: &Limits) -> Result<Vec<Vec<Vec<u8>>>, ProtocolError> {
     let mut buffer = BytesMut::new();
@@ -100,7 +101,7 @@ fn requests_as_a_whole_are_bounded() {
 fn an_announced_length_reserves_little() {
     let mut buffer = BytesMut::from(&b"*2\r\n$3\r\nSET\r\n$536870912\r\nabc"[..]);
     let decoded = decode_request(&mut buffer, &Limits::default()).unwrap();
-    assert!(matches!(decoded, Decoded::NeedMore));
+    assert_matches!(decoded, Decoded::NeedMore);
     assert!(buffer.capacity() < 4 * 1024 * 1024, "{}", buffer.capacity());
 }
 

@@ -17,7 +17,7 @@ impl WorkerCore {
         let rates = (self.settings.rate_limit, self.settings.user_rate_limits.clone());
         let admitted = self.settings.allow_list.clone();
         let spec = self.topology.spec.as_ref();
-        for parameter in spec.map_or_else(Vec::new, |spec| self.settings.take(spec)) {
+        for parameter in spec.map_or_default(|spec| self.settings.take(spec)) {
             tracing::error!(
                 parameter,
                 "the value makes no sense to this version: it stays as it was"

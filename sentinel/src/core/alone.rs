@@ -240,6 +240,7 @@ mod tests {
     use super::super::quorum::Verdict;
     use super::super::view::testing::*;
     use super::*;
+    use std::assert_matches;
 
     /// Shard 1 with two copies, on nodes 1, which leads, and 2.
     fn two_copies() -> ClusterView {
@@ -344,7 +345,7 @@ mod tests {
             Step::Order(NodeOrder { node: NodeId(2), shard: ShardId(SHARD), order: forget });
         assert_eq!(next(&mut alone, 1300, &mut view), [forget]);
         status_mut(&mut view, 2).leader_raft_id = 0;
-        assert!(matches!(next(&mut alone, 1400, &mut view)[..], [Step::Record(_)]));
+        assert_matches!(next(&mut alone, 1400, &mut view)[..], [Step::Record(_)]);
         let other = &mut topology_mut(&mut view).shards[0].replicas[0];
         (other.raft_id, other.role) = (15, ReplicaRole::Learner.into());
         let vote = Order::VoteFor(v1::VoteFor { lost: vec![11] });

@@ -137,7 +137,7 @@ impl Conductor {
         if leader.slots_epoch.is_some_and(|it| it < shard.slots_epoch) && !leader.missed_moves {
             return None;
         }
-        let odd = view.difference(shard).map_or_else(Vec::new, |difference| difference.odd);
+        let odd = view.difference(shard).map_or_default(|difference| difference.odd);
         let is_right = |replica: &&v1::ReplicaInfo| {
             !odd.contains(&replica.raft_id()) || bugs::active(Bug::BackupOfOutvoted)
         };
@@ -295,6 +295,7 @@ mod tests {
     use crate::core::metadata::backups::BeginBackup;
     use crate::core::metadata::command::Found;
     use crate::core::quorum::Verdict;
+    use std::assert_matches;
 
     /// Metadata with a backup under way, and what the leader sees of the same cluster.
     fn begun() -> (Metadata, ClusterView) {
@@ -330,15 +331,15 @@ mod tests {
         let under_way = Answer::UnderWay { min_index: 50, done_bytes: 1, total_bytes: 9 };
         assert_eq!(conductor.answered(ms(900), order, under_way), None);
         let again = conductor.step(ms(1900), metadata.backups(), &view);
-        assert!(matches!(again[0].task, Task::Shard { min_index: Some(50), .. }), "{again:?}");
+        assert_matches!(again[0].task, Task::Shard { min_index: Some(50), .. }, "{again:?}");
         let part = v1::BackupPart { shard: SHARD, node: 2, ..Default::default() };
         let stored = Answer::Stored(Box::new(part));
         apply(&mut metadata, conductor.answered(ms(2000), &again[0], stored).unwrap());
         // Another sentinel leads from here on.
         let mut conductor = Conductor::default();
         let orders = conductor.step(ms(3000), metadata.backups(), &view);
-        assert!(matches!(&orders[0].task, Task::Manifest { backup, databases: _ }
-            if backup.parts.len() == 1));
+        assert_matches!(&orders[0].task, Task::Manifest { backup, databases: _ }
+            if backup.parts.len() == 1);
         let end = conductor.answered(ms(3100), &orders[0], Answer::ManifestStored).unwrap();
         apply(&mut metadata, end);
         assert_eq!(metadata.backups().under_way(), None);
@@ -396,7 +397,7 @@ mod tests {
             conductor.answered(now, &orders[0], answer);
         }
         let again = conductor.step(ms(9000), metadata.backups(), &view);
-        assert!(matches!(again[0].task, Task::Shard { min_index: None, .. }), "{again:?}");
+        assert_matches!(again[0].task, Task::Shard { min_index: None, .. }, "{again:?}");
     }
 
     #[test]
@@ -408,7 +409,7 @@ mod tests {
         topology_mut(&mut view).shards[0].recovery =
             Some(v1::ShardRecovery { number: 1, ..Default::default() });
         let again = conductor.step(ms(9000), metadata.backups(), &view);
-        assert!(matches!(again[0].task, Task::Shard { min_index: None, .. }), "{again:?}");
+        assert_matches!(again[0].task, Task::Shard { min_index: None, .. }, "{again:?}");
     }
 
     #[test]

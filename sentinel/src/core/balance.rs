@@ -393,7 +393,7 @@ fn out_of_trouble(
 ) -> Option<Transfer> {
     let from_node = view.serving(shard.id())?.node;
     let from = shard.replicas.iter().find(|r| r.node() == from_node)?;
-    let odd = view.difference(shard).map_or_else(Vec::new, |difference| difference.odd);
+    let odd = view.difference(shard).map_or_default(|difference| difference.odd);
     let wrong = odd.contains(&RaftId(from.raft_id)).then_some(Reason::WrongState);
     let leaves = (from.role() == v1::ReplicaRole::Leaving).then_some(Reason::Leaving);
     let reason = wrong.or(leaves).or_else(|| trouble(view, from_node))?;

@@ -6,6 +6,7 @@ use super::super::metadata::{LogRecord, Metadata, Rejection};
 use super::super::repair;
 use super::super::view::testing::*;
 use super::*;
+use std::assert_matches;
 
 #[path = "copies_choice_tests.rs"]
 mod choice;
@@ -158,7 +159,7 @@ fn a_node_that_stays_away_is_copied_early_and_replaced_late() {
     cluster.down(3);
     let (at, begun) = cluster.until(300).expect("a copy is begun");
     assert_eq!(at, 11 + 30);
-    assert!(matches!(&begun, Command::AddReserve(add) if add.node == 5), "{begun:?}");
+    assert_matches!(&begun, Command::AddReserve(add) if add.node == 5, "{begun:?}");
     cluster.apply(begun).unwrap();
     assert_eq!(cluster.replica(5).role(), ReplicaRole::Reserve);
     cluster.catches_up(5);
@@ -184,7 +185,7 @@ fn the_vote_waits_though_the_copy_is_there() {
         "{}",
         cluster.progress()
     );
-    assert!(matches!(cluster.until(200), Some((121, Command::TakePlace(_)))));
+    assert_matches!(cluster.until(200), Some((121, Command::TakePlace(_))));
 }
 
 #[test]
@@ -199,7 +200,7 @@ fn a_node_that_is_back_keeps_its_place() {
     assert_eq!(cluster.until(300), None, "it has not caught up");
     status_mut(&mut cluster.view, 3).applied_index = 90_000;
     let (_, dropped) = cluster.until(301).expect("the reserve goes");
-    assert!(matches!(&dropped, Command::DropReserve(_)), "{dropped:?}");
+    assert_matches!(&dropped, Command::DropReserve(_), "{dropped:?}");
     cluster.apply(dropped).unwrap();
     assert_eq!(cluster.until(900), None);
 }
@@ -210,8 +211,7 @@ fn when_many_are_away_nobody_is_replaced_and_operators_are_told_once() {
     cluster.down(2);
     cluster.down(3);
     let (at, told) = cluster.until(900).unwrap();
-    assert!(
-        matches!(&told, Command::RecordEvent(e) if e.text.contains("2 of 3 nodes")),
+    assert_matches!(&told, Command::RecordEvent(e) if e.text.contains("2 of 3 nodes"),
         "{told:?}"
     );
     assert_eq!((at, cluster.until(900)), (31, None));
@@ -229,7 +229,7 @@ fn when_the_first_are_back_the_others_are_waited_for_anew() {
     cluster.down(2);
     assert_eq!(cluster.until(906), None);
     cluster.up(2);
-    assert!(matches!(cluster.until(1000), Some((931, Command::AddReserve(_)))));
+    assert_matches!(cluster.until(1000), Some((931, Command::AddReserve(_))));
 }
 
 #[test]
@@ -245,7 +245,7 @@ fn a_zone_that_is_away_is_waited_for() {
     cluster.down(3);
     cluster.down(6);
     let (_, told) = cluster.until(900).unwrap();
-    assert!(matches!(&told, Command::RecordEvent(e) if e.text.contains("zone c")), "{told:?}");
+    assert_matches!(&told, Command::RecordEvent(e) if e.text.contains("zone c"), "{told:?}");
 }
 
 #[test]
@@ -254,12 +254,12 @@ fn a_node_that_said_that_it_restarts_is_given_ten_minutes() {
     cluster.duty(3, NodeDuty::Restarts);
     cluster.down(3);
     let (at, begun) = cluster.until(2000).unwrap();
-    assert!(matches!(begun, Command::AddReserve(_)), "{begun:?}");
+    assert_matches!(begun, Command::AddReserve(_), "{begun:?}");
     assert_eq!(at, 601);
     let mut cluster = self::cluster(1);
     cluster.duty(3, NodeDuty::Restarts);
     let (at, serves) = cluster.until(2000).unwrap();
-    assert!(matches!(serves, Command::SetDuty(SetDuty { node: 3, duty: 0, .. })), "{serves:?}");
+    assert_matches!(serves, Command::SetDuty(SetDuty { node: 3, duty: 0, .. }), "{serves:?}");
     assert_eq!(at, 601, "it did not restart");
 }
 
@@ -304,7 +304,7 @@ fn a_copy_for_which_the_disk_has_become_too_small_is_made_elsewhere() {
     assert_eq!(cluster.until(20), None, "the copy itself takes that much");
     leave(&mut cluster, 4, 70);
     let (_, dropped) = cluster.until(21).unwrap();
-    assert!(matches!(dropped, Command::DropReserve(_)), "{dropped:?}");
+    assert_matches!(dropped, Command::DropReserve(_), "{dropped:?}");
 }
 
 #[test]
@@ -359,8 +359,7 @@ fn of_too_many_copies_the_one_goes_that_was_outvoted() {
             cluster.view.audits.hear(&status);
         }
         let changes = cluster.changes();
-        assert!(
-            matches!(&changes[..], [Command::GiveUpPlace(it)] if it.raft_id == odd),
+        assert_matches!(&changes[..], [Command::GiveUpPlace(it)] if it.raft_id == odd,
             "{changes:?}"
         );
     }
@@ -438,7 +437,7 @@ fn a_learner_that_never_catches_up_leaves_with_its_node() {
     cluster.apply(begun).unwrap();
     cluster.catches_up(cluster.view.topology.shards[0].replicas[3].node);
     let (_, moved) = cluster.until(10).expect("it takes a place");
-    assert!(matches!(moved, Command::TakePlace(TakePlace { old_raft_id: 13, .. })), "{moved:?}");
+    assert_matches!(moved, Command::TakePlace(TakePlace { old_raft_id: 13, .. }), "{moved:?}");
 }
 
 #[test]
@@ -478,7 +477,7 @@ fn a_heir_that_is_getting_its_vote_is_not_dropped() {
     status_mut(&mut cluster.view, 1).pending_memberships.push(pending);
     assert_eq!(cluster.until(80), None);
     status_mut(&mut cluster.view, 1).pending_memberships.clear();
-    assert!(matches!(cluster.until(90), Some((_, Command::TakePlace(_)))), "it was refused");
+    assert_matches!(cluster.until(90), Some((_, Command::TakePlace(_))), "it was refused");
 }
 
 /// Node 4, the only spare, is lost when it has just been given the place of node 3, which is drained.
@@ -561,7 +560,7 @@ fn a_place_stays_with_the_heir_unless_all_is_as_before_and_every_sentinel_unders
     assert_eq!(cluster.until(900), None);
     assert!(cluster.progress().contains("sentinel 3"), "{}", cluster.progress());
     cluster.view.knowing_returned_places.insert(SentinelId(3));
-    assert!(matches!(cluster.until(901), Some((_, Command::ReturnPlace(_)))));
+    assert_matches!(cluster.until(901), Some((_, Command::ReturnPlace(_))));
 }
 
 #[test]
@@ -601,7 +600,7 @@ fn two_of_five_go(removed: bool) {
         cluster.down(node);
     }
     let (_, fewer) = cluster.until(5).expect("one goes");
-    assert!(matches!(&fewer, Command::GiveUpPlace(place) if place.raft_id == 14), "{fewer:?}");
+    assert_matches!(&fewer, Command::GiveUpPlace(place) if place.raft_id == 14, "{fewer:?}");
 }
 
 #[test]
@@ -692,7 +691,7 @@ fn a_spare_that_the_primary_does_not_reach_makes_way_for_another() {
     assert!(at == 32 && matches!(dropped, Command::DropReserve(_)), "{at} {dropped:?}");
     cluster.apply(dropped).unwrap();
     let (_, begun) = cluster.until(33).expect("another reserve");
-    assert!(matches!(&begun, Command::AddReserve(add) if add.node == 4), "{begun:?}");
+    assert_matches!(&begun, Command::AddReserve(add) if add.node == 4, "{begun:?}");
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use super::super::quorum::Verdict;
 use super::super::view::testing::*;
 use super::*;
+use std::assert_matches;
 
 const OLD: Primary = Primary { term: 5, node: NodeId(1) };
 
@@ -118,10 +119,10 @@ fn campaigns_in_vain_give_the_next_ones_longer() {
     let mut at = 1030;
     let lengths = [(); 9].map(|()| {
         let until = election.next_wake().unwrap().as_millis() as u64;
-        assert!(matches!(
+        assert_matches!(
             step(&mut election, until, &view, Input::Wake)[..],
             [Effect::Campaign { .. }]
-        ));
+        );
         until - std::mem::replace(&mut at, until)
     });
     assert_eq!(lengths, [300, 300, 600, 600, 1200, 1200, 2400, 2400, 2400]);
@@ -216,7 +217,7 @@ fn a_deposed_leader_that_still_believes_in_itself_is_not_the_winner() {
     status_mut(&mut view, 3).role = v1::RaftRole::Leader.into();
     status_mut(&mut view, 3).serving = true;
     let effects = step(&mut election, 1040, &view, Input::Wake);
-    assert!(matches!(effects[..], [Effect::Won { .. }]));
+    assert_matches!(effects[..], [Effect::Won { .. }]);
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Three sentinels that ask each other, without a group behind them.
 
 use super::*;
+use std::assert_matches;
 
 const NOW: Duration = Duration::from_secs(1);
 
@@ -99,7 +100,7 @@ fn who_is_not_looked_for_at_his_address_speaks_for_nobody() {
     assert_eq!(copy.next(5), Next::Wait);
     assert!(copy.waits_for().contains("another address"), "{}", copy.waits_for());
     let mut alone = Entrance::new(NOW, SentinelId(1), [SentinelId(1)], Place::NEW, None);
-    assert!(matches!(alone.next(5), Next::Become(_)));
+    assert_matches!(alone.next(5), Next::Become(_));
     assert_eq!(alone.next(5), Next::Enter(RaftId(1)));
 }
 

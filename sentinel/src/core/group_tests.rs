@@ -1,5 +1,6 @@
 //! Three members in one thread, on virtual time.
 
+use std::assert_matches;
 use std::collections::{BTreeSet, VecDeque};
 
 use holdfast_consensus::LogStore;
@@ -234,7 +235,7 @@ fn long_changes_do_not_fill_the_log() {
     let (name, rules) = ("joe".to_owned(), format!("~{}", "a".repeat(LONG_ENTRY_BYTES)));
     let changes = vec![v1::UserChange { name, rules, ..Default::default() }];
     let refused = cluster.propose(1, Command::ChangeUsers(ChangeUsers { changes }));
-    assert!(matches!(refused, Err(ProposeError::Rejected(_))));
+    assert_matches!(refused, Err(ProposeError::Rejected(_)));
     assert_eq!(applied(&cluster), before);
 
     cluster.propose_to_leader(event(&"a".repeat(SNAPSHOT_EVERY_BYTES)));
@@ -250,8 +251,8 @@ fn a_new_group_elects_its_first_member_soon_and_applies_everywhere() {
     assert!(cluster.now.monotonic <= 5 * TICK, "{:?}", cluster.now);
     assert_eq!(cluster.propose(1, found()).unwrap(), Outcome::Done);
     let again = cluster.propose(1, found());
-    assert!(matches!(again, Err(ProposeError::Rejected(Rejection::AlreadyFounded))));
-    assert!(matches!(cluster.propose(2, found()), Err(ProposeError::NotLeader)));
+    assert_matches!(again, Err(ProposeError::Rejected(Rejection::AlreadyFounded)));
+    assert_matches!(cluster.propose(2, found()), Err(ProposeError::NotLeader));
     cluster.assert_equal_states();
     let known = cluster.groups[&2].published();
     assert_eq!((known.leader, known.topology.version), (Some(SentinelId(1)), 1));
@@ -307,7 +308,7 @@ fn a_change_that_a_lost_leader_proposed_has_no_known_outcome() {
     cluster.propose_to_leader(event("of the others"));
     cluster.groups.insert(1, cut_off);
     cluster.assert_equal_states();
-    assert!(matches!(cluster.answers[&99], Err(ProposeError::Unknown)));
+    assert_matches!(cluster.answers[&99], Err(ProposeError::Unknown));
 }
 
 #[test]

@@ -2,6 +2,7 @@
 //! term 5.
 
 use holdfast_proto::ids::SentinelId;
+use std::assert_matches;
 use std::sync::Arc;
 
 use super::super::quorum::Verdict;
@@ -75,7 +76,7 @@ fn a_cluster_is_founded_and_its_shards_are_placed_once_all_nodes_are_there() {
     let mut leader = Leader::new(ms(0));
     let mut view = ClusterView::default();
     let effects = step(&mut leader, 0, &view);
-    assert!(matches!(effects[..], [Effect::Propose(Command::Found(_))]), "{effects:?}");
+    assert_matches!(effects[..], [Effect::Propose(Command::Found(_))], "{effects:?}");
     assert_eq!(step(&mut leader, 500, &view), [], "its entry is on the way");
 
     let mut topology = v1::Topology::clone(&settled().topology);
@@ -163,7 +164,7 @@ fn a_voter_is_replaced_only_while_the_others_serve() {
     verdict(&mut view, 1, Verdict::ObjectivelyDown { hard: true });
     assert_eq!(report(&mut leader, &view, 2, false), []);
     let effects = report(&mut leader, &view, 3, false);
-    assert!(matches!(effects[..], [Effect::Propose(Command::RecordEvent(_))]), "{effects:?}");
+    assert_matches!(effects[..], [Effect::Propose(Command::RecordEvent(_))], "{effects:?}");
     assert_eq!(leader.lost().len(), 2);
     step(&mut leader, 17_000, &view);
     assert!(leader.lost().is_empty(), "their nodes do not say so any more");
@@ -277,7 +278,7 @@ fn a_late_round_retires_nobody() {
     }
     assert_eq!(step(&mut leader, 61_500, &view), []);
     let effects = step(&mut leader, 62_500, &view);
-    assert!(matches!(effects[..], [Effect::Propose(Command::RetireProxy(_))]), "{effects:?}");
+    assert_matches!(effects[..], [Effect::Propose(Command::RetireProxy(_))], "{effects:?}");
 }
 
 #[test]
@@ -373,7 +374,7 @@ fn answers_of_a_failover_go_to_the_policy() {
     );
     view.primary_reported(ShardId(SHARD), Primary { term: 6, node: NodeId(2) });
     let effects = step(&mut leader, 1060, &view);
-    assert!(matches!(effects[0], Effect::Propose(Command::PrimaryIs(PrimaryIs { term: 6, .. }))));
+    assert_matches!(effects[0], Effect::Propose(Command::PrimaryIs(PrimaryIs { term: 6, .. })));
 }
 
 #[test]
@@ -394,7 +395,7 @@ fn a_replica_with_another_state_is_rebuilt_and_a_primary_hands_over_first() {
         let effects = step(&mut leader, 1000, &view);
         let told = |effect: &Effect| matches!(effect, Effect::Propose(Command::RecordEvent(e)) if e.kind == "replicas-differ");
         if odd == 1 {
-            assert!(matches!(effects[..], [Effect::Order(_)]), "{effects:?}");
+            assert_matches!(effects[..], [Effect::Order(_)], "{effects:?}");
             continue;
         }
         assert!(super::super::balance::planned(&view, ShardId(1), NodeId(2)).is_err());
@@ -475,7 +476,7 @@ fn nodes_that_come_and_go_do_not_take_all_places() {
     let mut out = Vec::new();
     Leader::new(ms(0)).forget_gone(ms(1000), &view.topology, &mut out);
     let newest = Command::RemoveNode(RemoveNode { node: 10 + GONE_KEPT_MAX as u64 });
-    assert!(matches!(&out[..], [Effect::Propose(command)] if *command == newest), "{out:?}");
+    assert_matches!(&out[..], [Effect::Propose(command)] if *command == newest, "{out:?}");
 }
 
 #[test]
@@ -500,5 +501,5 @@ fn lost_only_copies_are_placed_one_after_the_other() {
     let [(2, heir)] = first[..] else { panic!("{first:?}") };
     topology_mut(&mut view).shards[1].replicas[0].node = heir;
     let second = restored(&view);
-    assert!(matches!(second[..], [(3, node)] if node != heir), "{second:?}");
+    assert_matches!(second[..], [(3, node)] if node != heir, "{second:?}");
 }

@@ -515,6 +515,7 @@ fn log_changes(changes: &[Change]) {
 mod tests {
     use super::super::view::testing::*;
     use super::*;
+    use std::assert_matches;
 
     fn now(at: u64) -> Now {
         Now { monotonic: ms(at), unix_ms: at }
@@ -693,14 +694,14 @@ mod tests {
         let hand_over = || Input::HandOver { ticket: 5, shard: ShardId(SHARD), to_node: NodeId(2) };
         let refused = |effects: Vec<Effect>| {
             let end = effects.into_iter().find(|e| matches!(e, Effect::HandedOver { .. }));
-            assert!(matches!(end, Some(Effect::HandedOver { ticket: 5, result: Err(_) })));
+            assert_matches!(end, Some(Effect::HandedOver { ticket: 5, result: Err(_) }));
         };
         refused(step(&mut observer, 1000, hand_over()));
         step(&mut observer, 1000, group(1, 7));
         let fresh = (1..=3).map(|node| (ms(1000), reply(node))).collect();
         step(&mut observer, 1000, Input::Seen(Seen { fresh, ..Default::default() }));
         let effects = step(&mut observer, 1000, hand_over());
-        assert!(matches!(effects[0], Effect::Order(_)), "{effects:?}");
+        assert_matches!(effects[0], Effect::Order(_), "{effects:?}");
         refused(step(&mut observer, 1010, group(1, 8)));
     }
 }

@@ -339,6 +339,7 @@ fn has_taken_leave(view: &ClusterView, node: u64) -> bool {
 mod tests {
     use super::super::view::testing::*;
     use super::*;
+    use std::assert_matches;
 
     fn step(policy: &mut Policy, at: u64, view: &ClusterView, input: Input) -> Vec<Effect> {
         let mut out = Vec::new();
@@ -436,7 +437,7 @@ mod tests {
         let mut view = three_nodes();
         dead(&mut view, 2, true);
         let effects = step(&mut Policy::default(), 1030, &view, Input::Wake);
-        assert!(matches!(effects[..], [Effect::RecordHealth { node: NodeId(2), up: false, .. }]));
+        assert_matches!(effects[..], [Effect::RecordHealth { node: NodeId(2), up: false, .. }]);
     }
 
     #[test]
@@ -458,7 +459,7 @@ mod tests {
         assert_eq!(step(&mut policy, 1030, &view, Input::Wake), []);
         assert_eq!(step(&mut policy, 10_999, &view, Input::Wake), []);
         let effects = step(&mut policy, 11_000, &view, Input::Wake);
-        assert!(matches!(effects[..], [Effect::RecordHealth { node: NodeId(2), up: false, .. }]));
+        assert_matches!(effects[..], [Effect::RecordHealth { node: NodeId(2), up: false, .. }]);
     }
 
     #[test]
@@ -482,7 +483,7 @@ mod tests {
         again.incarnation = 101;
         let restarted = view.heartbeat(ms(1100), again).unwrap();
         let effects = step(&mut Policy::default(), 1100, &view, Input::Restarted(restarted));
-        assert!(matches!(effects[..], [Effect::RecordHealth { node: NodeId(2), up: true, .. }]));
+        assert_matches!(effects[..], [Effect::RecordHealth { node: NodeId(2), up: true, .. }]);
     }
 
     #[test]

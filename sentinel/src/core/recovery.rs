@@ -427,6 +427,7 @@ mod tests {
     use super::super::quorum::Verdict;
     use super::super::view::testing::*;
     use super::*;
+    use std::assert_matches;
 
     /// Nodes 1 and 2 lost power, with logs up to these indexes; node 3 did not, and has less.
     fn cut(first: u64, second: u64) -> ClusterView {
@@ -632,10 +633,10 @@ mod tests {
         let status = status_mut(&mut view, 2);
         (status.stands_still, status.membership) = (true, Some(v1::Membership::default()));
         assert_eq!(recoveries.plan(ms(0), &view), []);
-        assert!(matches!(
+        assert_matches!(
             recoveries.plan(SETTLED, &view)[..],
             [Step::Replace { node: NodeId(2), .. }]
-        ));
+        );
     }
 
     #[test]
@@ -648,10 +649,10 @@ mod tests {
         let members = status_mut(&mut view, 1).membership.as_mut().unwrap();
         (members.voters, members.learners) = (vec![11, 13], vec![12]);
         assert_eq!(recoveries.plan(SETTLED, &view), []);
-        assert!(matches!(
+        assert_matches!(
             recoveries.plan(2 * SETTLED, &view)[..],
             [Step::Replace { node: NodeId(2), .. }]
-        ));
+        );
     }
 
     #[test]
@@ -661,10 +662,10 @@ mod tests {
         status_mut(&mut view, 2).held = true;
         assert_eq!(recoveries.plan(ms(0), &view), []);
         status_mut(&mut view, 3).held = true;
-        assert!(matches!(
+        assert_matches!(
             recoveries.plan(SETTLED, &view)[..],
             [Step::Replace { node: NodeId(3), .. }]
-        ));
+        );
     }
 
     #[test]
@@ -764,7 +765,7 @@ mod tests {
         assert_eq!(recoveries.plan(ms(0), &view), []);
         assert_eq!(recoveries.plan(2 * PATIENCE, &view), [], "node 2 may have what node 1 lost");
         topology_mut(&mut view).nodes[1].heartbeat_addr.clear();
-        assert!(matches!(recoveries.plan(2 * PATIENCE, &view)[..], [Step::Recover(_)]));
+        assert_matches!(recoveries.plan(2 * PATIENCE, &view)[..], [Step::Recover(_)]);
     }
 
     #[test]
@@ -862,6 +863,6 @@ mod tests {
         let mut recoveries = Recoveries::default();
         recoveries.plan(ms(0), &view);
         let steps = recoveries.plan(PATIENCE, &view);
-        assert!(matches!(steps[..], [Step::Recover(RecoverShard { floor_index: 45, .. })]));
+        assert_matches!(steps[..], [Step::Recover(RecoverShard { floor_index: 45, .. })]);
     }
 }

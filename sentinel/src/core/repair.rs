@@ -180,6 +180,7 @@ fn can_do_without(
 mod tests {
     use super::super::view::testing::*;
     use super::*;
+    use std::assert_matches;
 
     /// Replica 12 on node 2 lost its data; 14 takes its place.
     fn replaced() -> ClusterView {
@@ -216,7 +217,7 @@ mod tests {
         topology_mut(&mut view).shards[0].replicas.push(reserve);
         membership(&mut view, &[11, 12, 13], &[14]);
         let steps = plan(&view);
-        assert!(matches!(&steps[..], [Step::Change { change, .. }] if change.add_learners == [15]));
+        assert_matches!(&steps[..], [Step::Change { change, .. }] if change.add_learners == [15]);
     }
 
     #[test]
@@ -412,8 +413,7 @@ mod tests {
         status_mut(&mut view, 2).leader_raft_id = 0;
         assert_eq!(plan(&view), [change(&[13], &[], &[])]);
         membership(&mut view, &[11], &[12, 13]);
-        assert!(
-            matches!(&plan(&view)[..], [Step::Change { change, .. }] if change.add_voters == [13])
+        assert_matches!(&plan(&view)[..], [Step::Change { change, .. }] if change.add_voters == [13]
         );
     }
 

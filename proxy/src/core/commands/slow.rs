@@ -47,7 +47,7 @@ impl WorkerCore {
         let Some(client) = self.clients.of_generation(asker.client, asker.generation) else {
             return;
         };
-        let name = client.labels.as_ref().map_or_else(Vec::new, |labels| labels.name.clone());
+        let name = client.labels.as_ref().map_or_default(|labels| labels.name.clone());
         let SlowRequests(requests) = &mut self.slow;
         requests.truncate(REMEMBERED_MAX - 1);
         let (shard, slot, addr) = (request.shard, request.slot, client.addr);

@@ -4,6 +4,7 @@ use super::*;
 use crate::core::respond;
 use holdfast_proto::frame::push::SlowClient;
 use holdfast_proto::frame::{ReadOp, flags};
+use std::assert_matches;
 
 fn ask(world: &mut World, client: ClientKey, command: &str) -> String {
     world.send(client, command);
@@ -652,7 +653,7 @@ fn monitors_are_told_what_others_run() {
     // Clients of other workers watch: they get the line through the shell.
     world.core.set_monitors_elsewhere(true);
     world.send(client, "PING");
-    assert!(matches!(world.take_actions().last(), Some(Action::Monitored { .. })));
+    assert_matches!(world.take_actions().last(), Some(Action::Monitored { .. }));
 }
 
 #[test]

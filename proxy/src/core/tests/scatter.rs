@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::core::respond;
+use std::assert_matches;
 
 #[test]
 fn mget_puts_values_back_in_order() {
@@ -125,7 +126,7 @@ fn keys_in_several_slots_of_one_shard_are_one_record() {
         assert_eq!(world.told(client), format!("-{}\r\n", respond::CROSSSLOT), "{command}");
     }
     world.send(client, &format!("SORT {a} BY nosort GET #"));
-    assert!(matches!(world.received_one(1), Received::Write { .. }));
+    assert_matches!(world.received_one(1), Received::Write { .. });
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 use super::*;
 use holdfast_proto::frame::flags::TRACK;
+use std::assert_matches;
 
 impl World {
     /// A node tells that keys changed through the request with this tag.
@@ -286,7 +287,7 @@ fn the_connection_that_is_told_may_be_another_workers() {
     assert_eq!(carry(there, here), 1);
     assert_eq!(here.told(client), "+OK\r\n");
     let get = here.received_one(0);
-    assert!(matches!(&get, Received::Read(read) if read.flags & TRACK != 0), "{get:?}");
+    assert_matches!(&get, Received::Read(read) if read.flags & TRACK != 0, "{get:?}");
     here.reply(0, &get, "$1\r\nx\r\n");
     here.told(client);
     here.invalidate(0, 0, &["k"]);

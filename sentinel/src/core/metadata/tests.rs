@@ -1,5 +1,6 @@
 //! One command in, the exact change out; and properties over random commands.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 
 use holdfast_proto::v1;
@@ -121,7 +122,7 @@ fn a_copied_data_directory_is_refused() {
     let mut clone = node("x", 4000, 1);
     clone.id = 2;
     let error = apply(&mut state, register(clone)).unwrap_err();
-    assert!(matches!(error, Rejection::WrongInstance { id: 2, .. }));
+    assert_matches!(error, Rejection::WrongInstance { id: 2, .. });
     let mut stranger = node("x", 4000, 1);
     stranger.id = 9;
     assert_eq!(apply(&mut state, register(stranger)), Err(Rejection::UnknownNode(9)));
@@ -158,8 +159,8 @@ fn shards_are_created_once_on_known_distinct_nodes() {
     apply(&mut state, found(1, 2)).unwrap();
     apply(&mut state, register(node("a", 1000, 1))).unwrap();
     assert_eq!(apply(&mut state, create(&[&[1, 2]])), Err(Rejection::UnknownNode(2)));
-    assert!(matches!(apply(&mut state, create(&[&[1, 1]])), Err(Rejection::Invalid(_))));
-    assert!(matches!(apply(&mut state, create(&[&[1]])), Err(Rejection::Invalid(_))));
+    assert_matches!(apply(&mut state, create(&[&[1, 1]])), Err(Rejection::Invalid(_)));
+    assert_matches!(apply(&mut state, create(&[&[1]])), Err(Rejection::Invalid(_)));
 }
 
 #[test]
@@ -170,7 +171,7 @@ fn the_greatest_term_is_primary() {
     let stale = |given| Err(Rejection::StaleTerm { shard: 1, given, actual: 5 });
     assert_eq!(apply(&mut state, primary(1, 4, 1)), stale(4));
     assert_eq!(apply(&mut state, primary(1, 5, 1)), stale(5), "two winners of one term");
-    assert!(matches!(apply(&mut state, primary(1, 6, 99)), Err(Rejection::Invalid(_))));
+    assert_matches!(apply(&mut state, primary(1, 6, 99)), Err(Rejection::Invalid(_)));
     assert_eq!((shard(&state, 1).primary_node, shard(&state, 1).term), (2, 5));
 }
 
@@ -256,7 +257,7 @@ fn who_takes_a_lost_place_leaves_nobody_behind_who_could_count() {
     apply(&mut state, register(node("new", 2000, 1))).unwrap();
     apply(&mut state, take_place(2, 2)).unwrap();
     let lost = check_intact(shard(&state, 1), 1);
-    assert!(matches!(lost, Err(Rejection::TooFewIntact { intact: 1, .. })), "{lost:?}");
+    assert_matches!(lost, Err(Rejection::TooFewIntact { intact: 1, .. }), "{lost:?}");
 }
 
 #[test]
@@ -269,7 +270,7 @@ fn contrary_orders_about_copies_wait_for_each_other() {
     let refused = apply(&mut state, Command::GiveUpPlace(fewer)).unwrap_err().to_string();
     assert!(refused.contains("coming or going"), "{refused}");
     let many = apply(&mut state, copies(4));
-    assert!(matches!(many, Err(Rejection::Invalid(_))));
+    assert_matches!(many, Err(Rejection::Invalid(_)));
 }
 
 #[test]
@@ -280,7 +281,7 @@ fn a_restart_ends_what_was_said_of_it() {
         Command::SetDuty(SetDuty { node, duty: duty.into(), incarnation })
     };
     let stale = apply(&mut state, set(1, Restarts, 7));
-    assert!(matches!(stale, Err(Rejection::StaleIncarnation { .. })), "{stale:?}");
+    assert_matches!(stale, Err(Rejection::StaleIncarnation { .. }), "{stale:?}");
     apply(&mut state, set(1, Restarts, 1)).unwrap();
     apply(&mut state, set(2, Drained, 0)).unwrap();
     apply(&mut state, register(node("a", 1000, 2))).unwrap();
@@ -319,13 +320,13 @@ fn a_recovery_needs_a_majority_and_names_who_is_left_out() {
         })
     };
     for few in [&[1][..], &[1, 9], &[1, 2, 9]] {
-        assert!(matches!(apply(&mut state, recover(1, few, false)), Err(Rejection::Invalid(_))));
+        assert_matches!(apply(&mut state, recover(1, few, false)), Err(Rejection::Invalid(_)));
     }
     assert_eq!(apply(&mut state, recover(1, &[1, 3], false)), Ok(Outcome::Done));
     let event = state.events_after(0, 1).next().unwrap();
     assert!(event.text.contains("after 2024-02-29 12:34:56.789 UTC"), "{}", event.text);
     let again = apply(&mut state, recover(1, &[1, 3], false));
-    assert!(matches!(again, Err(Rejection::StaleEpoch { .. })));
+    assert_matches!(again, Err(Rejection::StaleEpoch { .. }));
     let mut left_out = |begun| {
         let (number, epoch) = (shard(&state, 1).recovery.clone().unwrap(), shard(&state, 1).epoch);
         apply(&mut state, recover(epoch, &[1, 3], begun)).unwrap();
@@ -354,7 +355,7 @@ fn users_and_settings_fit_into_a_message_or_are_refused() {
             Err(refused) => break refused,
         }
     };
-    assert!(matches!(refused, Rejection::SpecTooLong { .. }), "{refused}");
+    assert_matches!(refused, Rejection::SpecTooLong { .. }, "{refused}");
     assert_eq!(count, SPEC_LEN_MAX / 60_050, "as many as fit");
     let spec = state.topology().unwrap().spec.as_ref().unwrap();
     assert_eq!(spec.users.len(), count, "nothing of it is there");
@@ -370,7 +371,7 @@ fn what_others_say_is_kept_at_a_bearable_length() {
     let event = state.events_after(0, 1).next().unwrap();
     assert!(event.text.len() <= 1024 && event.kind.len() <= 1024 && event.text.ends_with('…'));
     let zone = v1::NodeInfo { zone: long, ..node("z", 9000, 1) };
-    assert!(matches!(apply(&mut state, register(zone)), Err(Rejection::Invalid(_))));
+    assert_matches!(apply(&mut state, register(zone)), Err(Rejection::Invalid(_)));
 }
 
 #[test]
@@ -382,7 +383,7 @@ fn a_shard_is_founded_anew_with_one_voter_and_new_ids() {
         Command::RefoundShard(RefoundShard { shard: 1, expected_epoch: epoch, from, term: 9 })
     };
     let stale = apply(&mut state, refound(7, Some(from)));
-    assert!(matches!(stale, Err(Rejection::StaleEpoch { .. })), "{stale:?}");
+    assert_matches!(stale, Err(Rejection::StaleEpoch { .. }), "{stale:?}");
     let elsewhere = v1::ShardCopy { node: 3, ..from };
     assert!(apply(&mut state, refound(1, Some(elsewhere))).is_err());
     assert_eq!(apply(&mut state, refound(1, Some(from))), Ok(Outcome::Done));
@@ -494,7 +495,7 @@ fn worker_ids_are_never_given_twice() {
     apply(&mut state, retire(3)).unwrap();
     assert_eq!(retired(&state), [(1, 5)]);
     assert_eq!(workers(&mut state, 1), [6]);
-    assert!(matches!(apply(&mut state, proxy(0)), Err(Rejection::Invalid(_))));
+    assert_matches!(apply(&mut state, proxy(0)), Err(Rejection::Invalid(_)));
 }
 
 #[test]
@@ -576,7 +577,7 @@ fn wrong_settings_change_nothing() {
         &[("no-such-parameter", "1")],
         &[("databases", "3")],
     ] {
-        assert!(matches!(apply(&mut state, set(wrong)), Err(Rejection::Invalid(_))), "{wrong:?}");
+        assert_matches!(apply(&mut state, set(wrong)), Err(Rejection::Invalid(_)), "{wrong:?}");
         assert_eq!(state, before);
     }
     apply(&mut state, set(&[("maxmemory", "1GB"), ("min-slaves-to-write", "1")])).unwrap();
@@ -613,7 +614,7 @@ fn users_change_only_from_what_was_expected() {
     assert_eq!(state.topology().unwrap().spec.as_ref().unwrap().users.len(), 1);
     assert_eq!(apply(&mut state, users(vec![change("joe", old, new)])), Ok(Outcome::Done));
     let wrong = vec![change("joe", new, "on +nosuchcommand")];
-    assert!(matches!(apply(&mut state, users(wrong)), Err(Rejection::Invalid(_))));
+    assert_matches!(apply(&mut state, users(wrong)), Err(Rejection::Invalid(_)));
     assert_eq!(apply(&mut state, users(vec![change("joe", new, "")])), Ok(Outcome::Done));
     assert!(state.topology().unwrap().spec.as_ref().unwrap().users.is_empty());
     let texts: Vec<&str> = state.events_after(0, 0).map(|e| e.text.as_str()).collect();
@@ -826,7 +827,7 @@ fn an_empty_cluster_goes_on_from_a_nodes_topology_and_gives_no_id_again() {
     let back = v1::NodeInfo { id: 1, ..node("a", 1000, 2) };
     assert_eq!(apply(&mut state, register(back)), Ok(Outcome::NodeRegistered { id: 1 }));
     let new = apply(&mut state, register(node("b", 2000, 1)));
-    assert!(matches!(new, Ok(Outcome::NodeRegistered { id: 2.. })));
+    assert_matches!(new, Ok(Outcome::NodeRegistered { id: 2.. }));
     let Ok(Outcome::ProxyRegistered { id: 2.., workers }) = apply(&mut state, proxy()) else {
         panic!()
     };

@@ -1,5 +1,6 @@
 //! Plans, and what the metadata make of them. The mover is the simulation's to test.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use holdfast_proto::ids::{NodeId, ProxyId};
@@ -83,7 +84,7 @@ fn a_piece_that_has_waited_shows_the_sources_clock_of_now() {
     else {
         panic!("{out:?}")
     };
-    assert!(matches!(&step.action, Some(Action::Stage(piece)) if piece.clock_ms == 58_000));
+    assert_matches!(&step.action, Some(Action::Stage(piece)) if piece.clock_ms == 58_000);
 }
 
 #[test]
@@ -607,7 +608,7 @@ fn a_recovered_shard_learns_its_slots_while_a_move_of_others_cannot_end() {
     topology.shards[2].recovery = Some(v1::ShardRecovery { number: 1, ..Default::default() });
     let mut out = Vec::new();
     super::Mover::default().next(Duration::ZERO, &view, &mut out);
-    assert!(matches!(&out[..], [Effect::Order(order)] if order.shard.0 == 3), "{out:?}");
+    assert_matches!(&out[..], [Effect::Order(order)] if order.shard.0 == 3, "{out:?}");
 }
 
 #[test]
