@@ -305,10 +305,14 @@ impl Election {
                 beyond_floor: false,
             });
         }
+        let shows = |node, candidate: &Candidate, test: fn(&_, &_) -> bool| {
+            let heard = view.status(node, self.shard, candidate.raft_id);
+            candidate.status.iter().chain(heard).any(|status| test(shard, status))
+        };
+        // From then on, what lies beyond the floor is the new leader's, and the best log has most of it.
+        let is_over = self.candidates.iter().any(|(node, it)| shows(*node, it, has_recovered));
         for (node, candidate) in &mut self.candidates {
-            let heard = view.status(*node, self.shard, candidate.raft_id);
-            candidate.beyond_floor =
-                candidate.status.iter().chain(heard).any(|status| is_beyond_floor(shard, status));
+            candidate.beyond_floor = !is_over && shows(*node, candidate, is_beyond_floor);
         }
     }
 
@@ -434,6 +438,11 @@ fn is_beyond_floor(shard: &v1::ShardInfo, status: &v1::ReplicaStatus) -> bool {
             && (status.last_term, status.last_index) > (recovery.floor_term, recovery.floor_index)
             && !bugs::active(Bug::GrownLogPassedOver)
     })
+}
+
+/// It knows that the shard's last recovery is over.
+fn has_recovered(shard: &v1::ShardInfo, status: &v1::ReplicaStatus) -> bool {
+    !status.recovering && shard.recovery.as_ref().is_some_and(|it| status.recovery >= it.number)
 }
 
 fn sorted<K: Ord, V>(mut ranked: Vec<(K, V)>) -> Vec<V> {

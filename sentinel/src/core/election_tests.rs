@@ -301,6 +301,17 @@ fn a_log_beyond_the_floor_holds_a_recovery_up_only_so_long() {
 }
 
 #[test]
+fn a_log_that_missed_the_end_of_a_recovery_is_no_favourite() {
+    let mut view = recovering();
+    for (node, last_index, recovering) in [(1, 5000, false), (2, 4990, false), (3, 49, true)] {
+        let status = status_mut(&mut view, node);
+        (status.term, status.last_term, status.last_index) = (6, 6, last_index);
+        (status.leader_raft_id, status.recovering) = (0, recovering);
+    }
+    assert_eq!(campaigners(&started(&view).1), [1]);
+}
+
+#[test]
 fn many_vetoes_slow_the_questions_down() {
     let view = primary_dead();
     let (mut election, _) = started(&view);
