@@ -34,8 +34,8 @@ impl WorkerCore {
             || client.transaction.is_some()
             || client.watches.is_some()
             || client.unguarded.is_some()
-// A WATCH that is not answered yet, for one.
-|| client.stall != Stall::None && client.blocked.is_none();
+            // A WATCH that is not answered yet, for one.
+            || client.stall != Stall::None && client.blocked.is_none();
         // As if its time were up: an element that is on its way still arrives.
         client.blocked.take_if(|blocked| self.upstream.unblock(*blocked, UnblockReason::Released));
         if client.closing || has_begun && stage == Drain::Patient {
