@@ -8,7 +8,6 @@ use crate::rebuild::{Objects, ShardArchive, Vault};
 use crate::{Manifest, ShardPart};
 use anyhow::ensure;
 use holdfast_engine::replay::ReplayError;
-use holdfast_proto::bugs::{self, Bug};
 use std::cell::Cell;
 use std::io::{self, Read};
 
@@ -94,7 +93,7 @@ struct Watched<'a> {
 
 impl Watched<'_> {
     fn goes_on(&self) -> bool {
-        if !(self.has_room)() && !bugs::active(Bug::DrillTakesAllMemory) {
+        if !(self.has_room)() {
             self.is_given_up.set(true);
         }
         !self.is_given_up.get()

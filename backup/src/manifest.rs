@@ -2,7 +2,6 @@
 //! that wrote it need not exist any more.
 
 use aws_lc_rs::digest::{SHA256, digest};
-use holdfast_proto::bugs::{self, Bug};
 use serde::{Deserialize, Serialize};
 use std::cmp::Ordering;
 
@@ -95,7 +94,7 @@ pub fn founding_of(hash_seed: u64) -> String {
 /// Both are known, and not the same.
 pub fn are_foreign(founding: &str, other: &str) -> bool {
     let are_known = !founding.is_empty() && !other.is_empty();
-    are_known && founding != other && !bugs::active(Bug::FoundingsShareBackups)
+    are_known && founding != other
 }
 
 impl Manifest {
@@ -112,7 +111,7 @@ impl Manifest {
             return Err(format!("it has format {format}, this build knows {FORMAT}"));
         }
         // Earlier builds wrote none.
-        if let Some(checksum) = version.checksum.filter(|_| !bugs::active(Bug::ManifestNotSummed)) {
+        if let Some(checksum) = version.checksum {
             let text = String::from_utf8_lossy(bytes);
             if text.split_once(',').is_none_or(|(_, rest)| checksum_of(rest) != checksum) {
                 return Err("its checksum is wrong".to_owned());

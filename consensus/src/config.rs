@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{LogIndex, RaftId, ShardId};
 
 use crate::read_budget::ReadBudget;
@@ -137,10 +136,8 @@ impl ReplicaConfig {
         const UNWRITTEN_MIN: u64 = 1 << 20;
         /// A block of the log is read whole for each part.
         const PART_MIN: u64 = 256 << 10;
-        if !bugs::active(Bug::WindowsOfAnyNode) {
-            self.max_size_per_msg = self.max_size_per_msg.min(bytes / INFLIGHT_MIN as u64).max(1);
-            self.read_to_send_bytes = self.read_to_send_bytes.min(bytes);
-        }
+        self.max_size_per_msg = self.max_size_per_msg.min(bytes / INFLIGHT_MIN as u64).max(1);
+        self.read_to_send_bytes = self.read_to_send_bytes.min(bytes);
         let messages = usize::try_from(bytes / self.max_size_per_msg).unwrap_or(usize::MAX);
         self.max_inflight_msgs = self.max_inflight_msgs.min(messages.max(INFLIGHT_MIN));
         self.max_uncommitted_size = self.max_uncommitted_size.min(bytes.max(UNWRITTEN_MIN));
@@ -179,10 +176,7 @@ impl ReplicaConfig {
             batch_append: true,
             priority: self.priority,
             max_uncommitted_size: self.max_uncommitted_size,
-            max_committed_size_per_ready: match bugs::active(Bug::LogReplayedAtOnce) {
-                true => u64::MAX,
-                false => self.max_committed_size_per_ready,
-            },
+            max_committed_size_per_ready: self.max_committed_size_per_ready,
         }
     }
 }

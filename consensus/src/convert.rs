@@ -11,7 +11,6 @@ use raft::eraftpb::{
 
 use crate::error::StepError;
 use crate::state::Entry;
-use holdfast_proto::bugs::{self, Bug};
 
 /// Of an entry that is received.
 const COPIED_LEN_MAX: usize = 64 << 10;
@@ -118,7 +117,7 @@ fn entry_from_wire(wire: v1::RaftEntry) -> Result<Entry, StepError> {
     entry.term = wire.term;
     entry.index = wire.index;
     // It is a part of a buffer that all groups share, and the log's cache may keep it for long.
-    let is_short = wire.data.len() <= COPIED_LEN_MAX && !bugs::active(Bug::ShortEntryHoldsBuffer);
+    let is_short = wire.data.len() <= COPIED_LEN_MAX;
     entry.data = if is_short { Bytes::copy_from_slice(&wire.data) } else { wire.data };
     entry.context = wire.context;
     Ok(entry)

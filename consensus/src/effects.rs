@@ -4,7 +4,6 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{LogIndex, RaftId, ShardId, Term};
 use raft::eraftpb::{EntryType, Message, MessageType};
 use raft::{INVALID_ID, Ready, StateRole};
@@ -139,7 +138,7 @@ impl Replica {
     /// Without writes outstanding nothing needs to wait. With some, an answer to a heartbeat still
     /// need not: it promises no more than the term, and must not queue behind a slow disk.
     fn split_promises(&self, promises: Vec<Message>) -> (Vec<Message>, Vec<Message>) {
-        if self.in_flight.is_empty() || bugs::active(Bug::PromiseBeforePersisted) {
+        if self.in_flight.is_empty() {
             return (promises, Vec::new());
         }
         let term = self.durable.term.0;
@@ -178,11 +177,8 @@ impl Replica {
         self.raw.mut_store().append(&write.entries);
         write.hard_state = Some(self.hard_state());
         let early = write.entries.is_empty() && !write.sync;
-        let (now, later) = if early || bugs::active(Bug::PromiseBeforePersisted) {
-            self.split_promises(promises)
-        } else {
-            (Vec::new(), promises)
-        };
+        let (now, later) =
+            if early { self.split_promises(promises) } else { (Vec::new(), promises) };
         for message in now {
             self.send(message);
         }
@@ -373,7 +369,7 @@ impl Replica {
     /// but a hand-over can make a leader of a replica whose removal is on its way.
     fn step_down_if_removed(&mut self) {
         let raft = &mut self.raw.raft;
-        let stays = raft.promotable() || bugs::active(Bug::LeadAfterRemoval);
+        let stays = raft.promotable();
         if raft.state != StateRole::Leader || stays {
             return;
         }
@@ -396,7 +392,7 @@ impl Replica {
         const BYTES_PER_MS: usize = 4 << 10;
         const WAIT_MAX: Duration = Duration::from_secs(5);
         let bytes: usize = append.entries.iter().map(|entry| entry.data.len()).sum();
-        if bytes <= SHORT_BYTES || bugs::active(Bug::ProbesFillThePath) {
+        if bytes <= SHORT_BYTES {
             return false;
         }
         let (now, which) = (self.last_tick, (append.to, append.index));
@@ -439,7 +435,7 @@ impl Replica {
         let raft = &self.raw.raft;
         HardState {
             term: Term(raft.term),
-            vote: if bugs::active(Bug::VoteNotStored) { RaftId(0) } else { RaftId(raft.vote) },
+            vote: RaftId(raft.vote),
             commit: LogIndex(raft.raft_log.committed),
         }
     }

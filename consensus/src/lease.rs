@@ -17,7 +17,6 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use holdfast_proto::bugs;
 use holdfast_proto::ids::{LogIndex, RaftId, Term};
 
 use crate::config::ReplicaConfig;
@@ -89,11 +88,8 @@ impl Rounds {
         let until = earlier.max(now + self.length(cfg));
         let tokens = std::mem::take(&mut self.waiting);
         self.in_flight.push_back(Round { counter: self.counter, sent_at: now, until, tokens });
-        let (counter, asked) = match bugs::active(bugs::Bug::ReadContextReused) {
-            true => (u64::MAX, cfg.lease),
-            false => (self.counter, until - now),
-        };
-        let words = [term.0, counter, cfg.raft_id.0, asked.as_nanos() as u64];
+        let asked = until - now;
+        let words = [term.0, self.counter, cfg.raft_id.0, asked.as_nanos() as u64];
         words.into_iter().flat_map(u64::to_be_bytes).collect()
     }
 

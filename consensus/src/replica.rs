@@ -15,7 +15,6 @@ use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{LogIndex, RaftId, Term};
 use holdfast_proto::v1;
 use raft::eraftpb::{Message, MessageType};
@@ -257,7 +256,7 @@ impl Replica {
             // Only what is committed already is handed over.
             return;
         }
-        if self.stopped || (early && !bugs::active(Bug::TickBurst)) {
+        if self.stopped || (early) {
             return;
         }
         self.advance(now);
@@ -405,7 +404,7 @@ impl Replica {
         }
         // Until it serves, Raft takes any entry of the log for a change.
         let changes = self.serving && self.raw.raft.has_pending_conf();
-        if changes && self.cfg.changes_hold_proposals && !bugs::active(Bug::FormerVotersCommit) {
+        if changes && self.cfg.changes_hold_proposals {
             return Err(ProposeError::Busy);
         }
         let mut entry = Entry::default();
@@ -465,9 +464,6 @@ impl Replica {
     pub fn request_read(&mut self, _now: Duration, token: u64) {
         if self.stopped || self.raw.raft.state != StateRole::Leader {
             self.out.reads_failed.push(token);
-        } else if bugs::active(Bug::ReadWithoutRound) {
-            let commit = self.raw.raft.raft_log.committed;
-            self.out.reads.push((token, LogIndex(commit)));
         } else {
             self.rounds.wait(token);
         }
@@ -476,7 +472,7 @@ impl Replica {
     /// Local reads are linearizable while `now` is before this. `None` unless this replica leads,
     /// an entry of its own term is applied, and no hand-over can still succeed.
     pub fn lease_until(&self) -> Option<Duration> {
-        let handing_over = self.transfer.is_some() && !bugs::active(Bug::LeaseKeptInHandOver);
+        let handing_over = self.transfer.is_some();
         if self.serving && !handing_over { self.rounds.lease_until() } else { None }
     }
 
@@ -682,7 +678,7 @@ impl Replica {
     }
 
     pub(crate) fn update_serving(&mut self) {
-        let own = self.applied >= self.term_start || bugs::active(Bug::ServeBeforeOwnEntry);
+        let own = self.applied >= self.term_start;
         let serving = self.seen.role == Role::Leader && own && !self.is_recovering();
         if serving != self.serving {
             self.serving = serving;

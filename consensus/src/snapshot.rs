@@ -5,7 +5,6 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{LogIndex, RaftId, Term};
 use holdfast_proto::v1;
 use raft::eraftpb::{Message, MessageType};
@@ -81,11 +80,9 @@ impl Replica {
                 from: RaftId(message.from),
                 data,
             });
-            let on_disk = bugs::active(Bug::SnapshotBeforeDisk);
-            self.incoming = Some(Incoming { message, on_disk, next: None });
+            self.incoming = Some(Incoming { message, on_disk: false, next: None });
         } else if let Some(incoming) = &mut self.incoming
             && message.term > incoming.message.term
-            && !bugs::active(Bug::LaterOfferDropped)
         {
             incoming.next = Some(message);
         }
@@ -192,9 +189,6 @@ impl Replica {
         }
         write.hard_state = Some(self.hard_state());
         self.push_write(write, 0, Vec::new(), None);
-        if bugs::active(Bug::CheckpointBeforeRecord) {
-            self.out.checkpoint_recorded = Some(index);
-        }
         Ok(())
     }
 
@@ -235,10 +229,8 @@ impl Replica {
         self.pump();
         let store = self.raw.store();
         let mut tail_start = store.tail_start(self.tail_bytes).max(store.inherited());
-        if !bugs::active(Bug::LongEntryKept) {
-            // It may be what fills the disk, and no writes come that would push it out.
-            tail_start = tail_start.max(store.last_longer_than(self.tail_bytes));
-        }
+        // It may be what fills the disk, and no writes come that would push it out.
+        tail_start = tail_start.max(store.last_longer_than(self.tail_bytes));
         self.truncate_log(self.truncation_bound().min(tail_start));
     }
 
@@ -278,9 +270,7 @@ impl Replica {
         if self.raw.raft.state == StateRole::Leader {
             for (id, pr) in self.raw.raft.prs().iter() {
                 let pulls = pr.state == ProgressState::Snapshot;
-                if pulls && bugs::active(Bug::PullerLeftBehind) {
-                    needed = needed.min(pr.pending_snapshot);
-                } else if pulls || pr.recent_active && *id != self.cfg.raft_id.0 {
+                if pulls || pr.recent_active && *id != self.cfg.raft_id.0 {
                     // What it pulls may be an earlier checkpoint than it was offered last.
                     needed = needed.min(pr.matched);
                 } else if *id != self.cfg.raft_id.0 && pr.matched >= store.truncated().0.0 {

@@ -4,7 +4,6 @@ use std::cell::Cell;
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{LogIndex, ShardId, Term};
 use raft::eraftpb::{ConfState, Snapshot};
 use raft::{GetEntriesContext, RaftState, Storage, StorageError};
@@ -282,9 +281,8 @@ impl Storage for GroupStorage {
             if context.can_async() && self.refuses_reads_to_send.get() {
                 return Err(raft::Error::Store(StorageError::LogTemporarilyUnavailable));
             }
-            let is_to_send = context.can_async() && !bugs::active(Bug::CatchUpInOneMessage);
-            let is_used_up =
-                self.read_budget.is_used_up() && !bugs::active(Bug::AllShardsReadAtOnce);
+            let is_to_send = context.can_async();
+            let is_used_up = self.read_budget.is_used_up();
             if is_to_send && (is_used_up || self.read_to_send.get() >= self.read_to_send_max) {
                 return Err(raft::Error::Store(StorageError::LogTemporarilyUnavailable));
             }

@@ -33,7 +33,6 @@ use holdfast_platform::mtls::{Mtls, Role, Stream, WriteHalf};
 use holdfast_platform::socket::{Acceptor, Listener, Socket};
 use holdfast_platform::starts::Start;
 use holdfast_platform::tcp::delay_acknowledgements;
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::ShardId;
 use holdfast_proto::topology::Founding;
 use holdfast_proto::v1::{GroupMessage, PeerFrame, PeerHello, RaftMessage};
@@ -444,7 +443,6 @@ impl Queue {
     fn has_already(&self, message: &GroupMessage) -> bool {
         payload(message) > REPEATED_BYTES_MAX
             && self.messages.iter().rev().any(|waiting| makes_needless(waiting, message))
-            && !bugs::active(Bug::RepetitionsFillQueue)
     }
 
     fn is_empty(&self) -> bool {
@@ -585,7 +583,7 @@ impl Dialer {
                         (unanswered, self.unanswered_max) = (0, UNANSWERED_MAX);
                     }
                     _ = probes.tick() => {
-                        if unanswered >= self.unanswered_max && !bugs::active(Bug::SilentPeerKept) {
+                        if unanswered >= self.unanswered_max {
                             self.shared.events.unreachable(self.peer.node);
                             return Err(io::Error::new(io::ErrorKind::TimedOut, "no probe is answered"));
                         }
@@ -649,7 +647,7 @@ async fn receive(shared: &Arc<Shared>, stream: Socket, stranger: Stranger) -> io
         return Err(invalid("wrong cluster or secret"));
     }
     // Its probes would be answered and its messages dropped, and the sender would never look the name up again.
-    if ![0, cfg.own].contains(&hello.to_node) && !bugs::active(Bug::AnyPeerAnswers) {
+    if ![0, cfg.own].contains(&hello.to_node) {
         return Err(invalid("meant for another peer"));
     }
     if lock(&shared.last_starts).get(&hello.from_node).is_some_and(|last| hello.incarnation < *last)

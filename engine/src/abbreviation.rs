@@ -9,7 +9,6 @@
 
 use crate::hash;
 use crate::table::{Keyed, Table};
-use holdfast_proto::bugs::{self, Bug};
 use std::borrow::Cow;
 
 /// The first behaviour level with abbreviations.
@@ -20,7 +19,7 @@ const PREFIX_LEN: usize = LEN - 16;
 
 /// What a record of this level or a later one says for `name`.
 pub(crate) fn abbreviate(level: u16, seed: u64, name: &[u8]) -> Cow<'_, [u8]> {
-    if level < LEVEL || name.len() < LEN || bugs::active(Bug::LongNamesLoggedWhole) {
+    if level < LEVEL || name.len() < LEN {
         return Cow::Borrowed(name);
     }
     let [len, hash] = [name.len() as u64, hash::hash(seed, name)].map(u64::to_le_bytes);

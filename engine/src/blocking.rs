@@ -7,7 +7,6 @@
 //!
 //! While its worker has no link to the primary a waiter is *suspended*: if the proxy is dead, what it took would be lost.
 
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::WorkerId;
 use holdfast_proto::slot::Slot;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -323,9 +322,7 @@ impl Waiters {
     /// and a checkpoint holds them all once more.
     pub(crate) fn has_room_for(&self, waiter: &Waiter, room: usize) -> bool {
         const ALWAYS_BYTES: usize = 8 << 20;
-        waiter.long_bytes() == 0
-            || self.long_bytes + waiter.long_bytes() <= room.max(ALWAYS_BYTES)
-            || bugs::active(Bug::LongWaitersFillShard)
+        waiter.long_bytes() == 0 || self.long_bytes + waiter.long_bytes() <= room.max(ALWAYS_BYTES)
     }
 
     pub(crate) fn take_looking(&mut self) -> Vec<u64> {
@@ -454,10 +451,9 @@ impl Waiters {
         let waiter = |(_, order): &(u64, u64)| self.waiters.get(order);
         let behind_left_over = (LEFT_OVER + 1, 0);
         let left_over = self.deadlines.range(..behind_left_over).take(LOOKED_AT_MAX);
-        let left_over = left_over.filter_map(waiter).filter(move |waiter| {
-            (waiter.suspended && !bugs::active(Bug::AbsentStayLeftOver))
-                || has_room(waiter.name.worker)
-        });
+        let left_over = left_over
+            .filter_map(waiter)
+            .filter(move |waiter| (waiter.suspended) || has_room(waiter.name.worker));
         let others = self.deadlines.range(behind_left_over..).take(LOOKED_AT_MAX);
         let others = others.take_while(move |(at, _)| *at <= now_ms).filter_map(waiter);
         let mut run_again = 0;
@@ -470,7 +466,7 @@ impl Waiters {
                 (waiter.name, if runs { run_again } else { 0 })
             })
             .take_while(|(_, nth)| *nth <= PASSED_MAX)
-            .filter(|(_, nth)| *nth <= RUN_AGAIN_MAX || bugs::active(Bug::AllLookAgain))
+            .filter(|(_, nth)| *nth <= RUN_AGAIN_MAX)
             .map(|(name, _)| name)
     }
 

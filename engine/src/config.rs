@@ -1,7 +1,6 @@
 //! What an engine is made with.
 
 use crate::value::PACKED_MAX;
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::parameters::ClusterSettings;
 
 /// Settings of an engine. All replicas of a shard must have the same: they decide results.
@@ -94,14 +93,13 @@ impl EngineLimits {
             zset_max_listpack_entries: settings.zset_max_listpack_entries,
             zset_max_listpack_value: settings.zset_max_listpack_value,
             stream_node_max_bytes: match settings.stream_node_max_bytes {
-                bytes if bugs::active(Bug::StreamNodesUnbounded) => bytes,
                 0 => STREAM_NODE_BYTES_MAX,
                 bytes => bytes.min(STREAM_NODE_BYTES_MAX),
             },
             stream_node_max_entries: settings.stream_node_max_entries,
             hll_sparse_max_bytes: settings.hll_sparse_max_bytes,
             script_memory_max: match (settings.script_memory_max, smallest_node) {
-                (0, Some(bytes)) if !bugs::active(Bug::ScriptsOutgrowNodes) => of_node(bytes),
+                (0, Some(bytes)) => of_node(bytes),
                 (0, _) => SCRIPT_MEMORY_MAX,
                 (bytes, _) => bytes,
             },

@@ -20,7 +20,6 @@ use crate::value::stream::Stream;
 use crate::value::stream::group::{Group, Groups};
 use crate::value::stream::producers::Producers;
 use crate::value::{Value, ValueRef};
-use holdfast_proto::bugs::{self, Bug};
 
 pub(crate) const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 
@@ -65,9 +64,7 @@ impl Growth {
     #[inline]
     pub(crate) fn take(&mut self, bytes: usize) -> bool {
         let taken = self.taken.saturating_add(bytes as u64);
-        let fits = self.limit == 0
-            || taken <= self.limit.saturating_add(self.overdraft)
-            || bugs::active(Bug::GrowthNotCounted);
+        let fits = self.limit == 0 || taken <= self.limit.saturating_add(self.overdraft);
         if fits {
             self.taken = taken;
         }
@@ -76,7 +73,7 @@ impl Growth {
 
     /// [`Self::take`] refuses more than this.
     pub(crate) fn room(&self) -> usize {
-        if self.limit == 0 || bugs::active(Bug::GrowthNotCounted) {
+        if self.limit == 0 {
             return usize::MAX;
         }
         self.limit.saturating_add(self.overdraft).saturating_sub(self.taken) as usize
@@ -107,7 +104,7 @@ impl Growth {
     #[inline]
     pub(crate) fn settle(&mut self, level: u16) {
         let owed = std::mem::take(&mut self.owed) as u64;
-        if owed > 0 && level >= overhead::LEVEL && !bugs::active(Bug::OverheadNotCounted) {
+        if owed > 0 && level >= overhead::LEVEL {
             self.taken = self.taken.saturating_add(owed);
             self.of_overhead = self.of_overhead.wrapping_add(owed);
         }
@@ -235,14 +232,13 @@ impl Scratch {
     pub(crate) fn of_write(keys: &mut Keys<'_>) -> Self {
         const ALWAYS_BYTES: usize = 16 << 20;
         match keys.level() {
-            _ if bugs::active(Bug::BuiltBeforeCounted) => Self::ANY,
             ..23 => Self::ANY,
             level => Self(keys.space().growth.tolerance(level).max(ALWAYS_BYTES)),
         }
     }
 
     pub(crate) fn of_bytes(bytes: usize) -> Self {
-        if bugs::active(Bug::ReadsCombineAnything) { Self::ANY } else { Self(bytes) }
+        Self(bytes)
     }
 
     /// For any other command. If all replicas execute it, such as a read in a script that writes, it must not go by what this one has left.
@@ -256,7 +252,7 @@ impl Scratch {
 
     /// The same for scans, random picks, and what is put in order for a script.
     pub(crate) fn of_picks(keys: &mut Keys<'_>) -> Self {
-        let is_free = keys.clock().apply && keys.level() < 27 || bugs::active(Bug::PicksCopyAll);
+        let is_free = keys.clock().apply && keys.level() < 27;
         if is_free { Self::ANY } else { Self::of_command(keys) }
     }
 
@@ -301,7 +297,7 @@ pub(crate) struct PickScratch {
 impl PickScratch {
     pub(crate) fn of(keys: &mut Keys<'_>) -> Self {
         let many = Scratch::of_picks(keys);
-        let is_free = keys.clock().apply && keys.level() < 28 || bugs::active(Bug::LongPicksFree);
+        let is_free = keys.clock().apply && keys.level() < 28;
         Self { many, few: if is_free { Scratch::ANY } else { many } }
     }
 
@@ -338,7 +334,7 @@ pub(crate) fn tolerate_elements(keys: &mut Keys<'_>, count: usize) -> Result<(),
 
 /// The same for a key that is about to get a deadline. Short keys take two thirds more with their first one.
 pub(crate) fn tolerate_deadline(keys: &mut Keys<'_>, is_first: bool) -> Result<(), CommandError> {
-    let counts = is_first && keys.level() >= 26 && !bugs::active(Bug::DeadlinesNotCounted);
+    let counts = is_first && keys.level() >= 26;
     if counts { tolerate(keys, DEADLINE) } else { Ok(()) }
 }
 

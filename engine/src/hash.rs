@@ -7,7 +7,6 @@
 //! secret before. With the published constants anybody can name any number of strings that make a factor zero,
 //! and so have one hash under every seed.
 
-use holdfast_proto::bugs::{self, Bug};
 use std::cell::Cell;
 
 const P0: u64 = 0x2d35_8dcc_aa6c_78a5;
@@ -39,7 +38,7 @@ pub(crate) fn mix(a: u64, b: u64) -> u64 {
 #[inline]
 pub(crate) fn hash(seed: u64, bytes: &[u8]) -> u64 {
     let len = bytes.len();
-    let secret = if bugs::active(Bug::HashWithoutSecret) { P1 } else { seed ^ P1 };
+    let secret = seed ^ P1;
     let mut state = seed ^ mix(seed ^ P0, P1);
     let (a, b) = if len <= 16 {
         short(bytes)

@@ -7,7 +7,6 @@
 use crate::growth::Scratch;
 use crate::lane::{KEPT_BYTES_MAX, KeptRoom, SHORT_REPLY};
 use crate::reply::Reply;
-use holdfast_proto::bugs::{self, Bug};
 
 const NOT_HELD: &str =
     "ERR the command was executed, but its reply is too long for the memory that its node has left";
@@ -43,7 +42,6 @@ pub struct ReplyBounds {
 impl ReplyBounds {
     /// For one of so many shards on a node that has `left` bytes. `is_awaited`: clients get its replies, unless it fails.
     pub fn within(left: usize, shards: usize, is_awaited: bool) -> Self {
-        let left = if bugs::active(Bug::RepliesBeyondNode) { usize::MAX } else { left };
         // They are held twice, and all shards may replay at once.
         let spare = (left / 4 / shards.max(1)).max(SPARE_MIN);
         let share = |bytes: usize| (bytes.max(ANSWERED_MIN) / shards.max(1)).max(2 * SPARE_MIN);
@@ -66,7 +64,7 @@ impl ReplyBounds {
     /// is nowhere else, and takes no more memory than before.
     #[inline]
     pub(crate) fn kept_with(&self, len: usize, freed: usize) -> KeptRoom {
-        let has_taken = freed > len / 2 && !bugs::active(Bug::TakenElementsNotKept);
+        let has_taken = freed > len / 2;
         let is_short = len <= SHORT_REPLY;
         KeptRoom {
             // Long ones of others do not take all the room of short ones.

@@ -6,7 +6,6 @@
 
 use crate::checkpoint::lanes::LaneRecorder;
 use crate::lookahead::prefetch_both_ends;
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::WorkerId;
 use holdfast_proto::ranges::Ranges;
 use holdfast_proto::slot::{SLOT_COUNT, Slot};
@@ -168,12 +167,6 @@ pub(crate) enum Admission {
     SessionExpired,
 }
 
-/// Deliberate bugs: executes what is not next. Never in a product.
-fn deviates(seq: u64, next: u64) -> bool {
-    (seq > next && bugs::active(Bug::GapIgnored))
-        || (seq < next && bugs::active(Bug::DuplicateExecutes))
-}
-
 /// All lanes of the shard.
 #[derive(Default)]
 pub(crate) struct Lanes {
@@ -204,11 +197,6 @@ impl Lanes {
         }
         let lane = self.lane_mut(slot, worker).expect("the lane exists");
         let freed = lane.confirm(first_unacked);
-        if deviates(seq, lane.next) {
-            lane.next = seq;
-            self.kept -= freed;
-            return Admission::Execute;
-        }
         let admission = match seq.cmp(&lane.next) {
             std::cmp::Ordering::Equal => Admission::Execute,
             std::cmp::Ordering::Greater => Admission::Gap { next: lane.next },
@@ -225,8 +213,7 @@ impl Lanes {
         let more = KeptBytes::of_payload(reply.len());
         let fits = more.bounded == 0
             || (self.kept.bounded + more.bounded <= room.bytes
-                && self.kept.long + more.long <= room.long_bytes)
-            || bugs::active(Bug::KeptRepliesPileUp);
+                && self.kept.long + more.long <= room.long_bytes);
         Kept::from_bytes(if fits { reply } else { LOST })
     }
 
@@ -317,7 +304,7 @@ impl Lanes {
         for (slot, lanes) in self.slots.iter_mut().enumerate() {
             let from = lanes.partition_point(|lane| lane.worker < *workers.start());
             let to = lanes.partition_point(|lane| lane.worker <= *workers.end());
-            if from >= to || bugs::active(Bug::RetiredLanesKept) {
+            if from >= to {
                 continue;
             }
             if let Some(recorder) = &mut self.recorder {
@@ -382,9 +369,7 @@ impl Lanes {
     /// Puts back a lane from a checkpoint.
     pub(crate) fn restore(&mut self, slot: Slot, lane: Lane) {
         let kept = lane.kept_memory();
-        if !bugs::active(Bug::IdsOfWritersGiven) {
-            self.last_worker = self.last_worker.max(lane.worker.0);
-        }
+        self.last_worker = self.last_worker.max(lane.worker.0);
         let lanes = self.slot_mut(slot);
         if let Err(at) = lanes.binary_search_by_key(&lane.worker, |lane| lane.worker) {
             lanes.reserve_exact(1);

@@ -10,7 +10,6 @@
 //! Writes cannot be left out. But a transaction can be *broken off* between two commands, by whoever is ready to lose the
 //! engine for that: its state is then [torn](crate::Engine::is_torn).
 
-use holdfast_proto::bugs::{self, Bug};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// In place of the reply of such a read.
@@ -94,7 +93,7 @@ impl Overdue {
 
     pub(crate) fn is_declared(&self) -> bool {
         let is_due = self.until.load(Ordering::Relaxed) >= self.begun.load(Ordering::Relaxed);
-        (is_due || self.hurried.load(Ordering::Relaxed)) && !bugs::active(Bug::SlowReadsAllRun)
+        is_due || self.hurried.load(Ordering::Relaxed)
     }
 }
 
@@ -103,8 +102,6 @@ pub(crate) struct Unpacking<'a>(&'a Overdue);
 
 impl Drop for Unpacking<'_> {
     fn drop(&mut self) {
-        if !bugs::active(Bug::PayloadTimeInherited) {
-            self.0.unpacked_bytes.store(0, Ordering::Release);
-        }
+        self.0.unpacked_bytes.store(0, Ordering::Release);
     }
 }

@@ -12,7 +12,6 @@
 use crate::hash;
 use crate::lookahead::{prefetch, prefetch_both_ends};
 use crate::random::Rng;
-use holdfast_proto::bugs::{self, Bug};
 use std::alloc::{Layout, alloc_zeroed, dealloc, handle_alloc_error};
 use std::marker::PhantomData;
 use std::mem::ManuallyDrop;
@@ -274,10 +273,6 @@ impl<E: Keyed> Table<E> {
     /// a chain long: the cursors of scans show the low bits of hashes.
     pub(crate) fn visit_candidates<'t>(&'t self, hash: u64, mut visit: impl FnMut(&'t E)) {
         for table in &self.tables {
-            if bugs::active(Bug::TagsIgnored) {
-                table.visit(hash as usize & table.mask(), &mut visit);
-                continue;
-            }
             table.find_by(hash, |entry| {
                 visit(entry);
                 false

@@ -15,7 +15,6 @@ use holdfast_consensus::log::has_data;
 use holdfast_consensus::{Entry, LogError, LogReader, StoredState};
 use holdfast_platform::clock;
 use holdfast_platform::config_file::to_hex;
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::frame::{BatchHeader, sets_aside};
 use holdfast_proto::ids::{LogIndex, ShardId, Term};
 use holdfast_proto::v1;
@@ -100,7 +99,7 @@ impl Listings {
 
     /// After an upload. The next order may find the former folder again, without that piece.
     fn note_upload(&mut self, folder: Option<FolderId>) {
-        if folder != self.folder && !bugs::active(Bug::StoreSwappedWithinOrder) {
+        if folder != self.folder {
             self.times = None;
         }
     }
@@ -243,9 +242,7 @@ impl Archiver {
             // A copy that was made from a checkpoint has no log before that. After a failure another replica is asked.
             let lacking =
                 archived.map(|(index, _)| index.0 + 1).filter(|next| *next <= stored.truncated.0.0);
-            if let Some(next) =
-                lacking.filter(|_| !shared.is_leader() && !bugs::active(Bug::NewCopyLeavesGap))
-            {
+            if let Some(next) = lacking.filter(|_| !shared.is_leader()) {
                 ensure!(
                     shared.unarchivable.swap(next, Ordering::Relaxed) == next,
                     "the log of this follower begins too late"
@@ -379,9 +376,7 @@ fn read_around_damage(
     loop {
         let next = before.0.0 + 1;
         let damage = match read(next, bytes) {
-            Err(damage @ LogError::Corrupt(_)) if !bugs::active(Bug::ArchiveStopsAtDamage) => {
-                damage
-            }
+            Err(damage @ LogError::Corrupt(_)) => damage,
             Err(too_long @ LogError::TooLong(_)) => too_long,
             found => return Ok((before, found?)),
         };

@@ -13,7 +13,6 @@ use crossbeam_channel::Receiver;
 use holdfast_engine::{CheckpointSummary, Engine, EngineConfig};
 use holdfast_platform::faults;
 use holdfast_platform::room::Earmark;
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{LogIndex, RaftId, ShardId};
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -199,11 +198,7 @@ enum Failure {
 fn try_write(target: &Target, slices: &Receiver<Slice>) -> Result<CheckpointFile, Failure> {
     let writer = begin_file(target).map_err(Failure::Disk)?;
     let mut passing = Passing { target, slices, writer, unread: Bytes::new(), end: None };
-    let verdict = if bugs::active(Bug::CheckpointNotTried) {
-        Verdict::Loads
-    } else {
-        trial_load::run(&mut passing, target.contents, holdfast_platform::memory::unused)
-    };
+    let verdict = trial_load::run(&mut passing, target.contents, holdfast_platform::memory::unused);
     target.mark.try_load(false);
     match verdict {
         Verdict::Unloadable(found) if !matches!(passing.end, Some(Err(_))) => {

@@ -4,7 +4,6 @@
 use holdfast_engine::CheckpointSummary;
 use holdfast_platform::durable::{self, DurableFile};
 use holdfast_platform::room::{self, Room};
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::LogIndex;
 use serde::{Deserialize, Serialize};
 use std::fs::{self, File};
@@ -187,7 +186,7 @@ pub(crate) fn list(folder: &Path) -> io::Result<Vec<CheckpointFile>> {
     }
     metas.sort_by_key(|meta| std::cmp::Reverse(meta.index));
     // Beside a newer one that can be read it is a bad sector. Else it may be the disk that fails, which says nothing about the file.
-    let newest = metas.first().filter(|_| !bugs::active(Bug::OldDescriptionBlocks));
+    let newest = metas.first();
     match unreadable.into_iter().find(|(index, _)| newest.is_none_or(|it| it.index <= *index)) {
         Some((_, error)) => Err(error),
         None => Ok(metas),

@@ -6,7 +6,6 @@
 use crate::lock::lock;
 use holdfast_platform::clock;
 use holdfast_platform::clocks::{self, Clocks};
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::v1;
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -104,7 +103,7 @@ impl ClusterClock {
 
     /// `time_us`: what most clocks show as a sentinel reckons it; 0 if there is no majority.
     pub(crate) fn hear(&self, sentinel: u64, time_us: u64) {
-        if time_us == 0 || bugs::active(Bug::OwnClockBelieved) {
+        if time_us == 0 {
             return;
         }
         let now = clock::monotonic();

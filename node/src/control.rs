@@ -9,7 +9,6 @@ use crate::move_orders;
 use crate::shared::NodeShared;
 use holdfast_platform::config_file::{same_secret, to_hex};
 use holdfast_platform::mtls::{Role, grpc};
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{LogIndex, ShardId};
 use holdfast_proto::v1;
 use holdfast_proto::v1::checkpoint_source_server::{CheckpointSource, CheckpointSourceServer};
@@ -303,9 +302,7 @@ pub(crate) fn follows_others(
     topology: &v1::Topology,
     is_sender: impl Fn(&v1::SentinelInfo) -> bool,
 ) -> bool {
-    !topology.sentinels.is_empty()
-        && !topology.sentinels.iter().any(is_sender)
-        && !bugs::active(Bug::CopySteersOriginal)
+    !topology.sentinels.is_empty() && !topology.sentinels.iter().any(is_sender)
 }
 
 impl Service<http::Request<Body>> for Services {

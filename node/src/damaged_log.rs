@@ -7,7 +7,6 @@ use holdfast_consensus::log::engine::{RaftEngineOptions, RaftEngineStore};
 use holdfast_consensus::log::side_record::{SideRecord, boot_id};
 use holdfast_consensus::{LogError, LogReader, LogStore, StoredState};
 use holdfast_platform::room::Room;
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{RaftId, ShardId};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -21,17 +20,13 @@ pub(crate) fn open_store(
     room: &Room,
     has_other_copies: bool,
 ) -> Result<RaftEngineStore, LogError> {
-    let mut synced = SideRecord::synced_before_cut(folder, &boot_id()?);
-    if bugs::active(Bug::TornTakenForDamage) {
-        synced.clear();
-    }
+    let synced = SideRecord::synced_before_cut(folder, &boot_id()?);
     let open = || {
         let mut store =
             RaftEngineStore::open_after_cut(folder, &RaftEngineOptions::for_disk(room), &synced)?;
         stored_replicas(&mut store).map(|_| store)
     };
-    let is_hasty = has_other_copies && bugs::active(Bug::OldDamageCondemns);
-    let opened = if is_hasty { open() } else { RaftEngineStore::despite_needless_damage(open) };
+    let opened = RaftEngineStore::despite_needless_damage(open);
     let error = match opened {
         Err(error @ LogError::Corrupt(_)) if has_other_copies => error,
         Err(error) if RaftEngineStore::is_damaged_entry(&error) => error,

@@ -9,7 +9,6 @@
 use crate::core::hosting::replicas_on;
 use crate::shared::NodeShared;
 use holdfast_platform::mtls::{Role, grpc};
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::NodeId;
 use holdfast_proto::sentinel_client::MESSAGE_LEN_BYTES_MAX;
 use holdfast_proto::v1;
@@ -77,7 +76,7 @@ pub(crate) async fn run(
     // Whose answer is still to come: one that hangs does not hold up the others.
     let mut asked = BTreeSet::new();
     let mut round = 0;
-    while !bugs::active(Bug::FormerSettingsKept) {
+    loop {
         let known = Arc::clone(&own.borrow_and_update());
         forget_stale(&news, &known);
         tokio::select! {

@@ -26,7 +26,6 @@ use holdfast_consensus::transport::TransportHandle;
 use holdfast_engine::EngineLimits;
 use holdfast_platform::beats::Alarm;
 use holdfast_platform::{clock, random};
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{LogIndex, NodeId, RaftId, ShardId, Term};
 use holdfast_proto::parameters::ClusterSettings;
 use holdfast_proto::placement;
@@ -196,7 +195,7 @@ impl Host {
     async fn sync_for_rules(&mut self, to_keep: [&v1::Topology; 2]) {
         let kept = Arc::clone(&self.kept.borrow());
         let are_new = to_keep.iter().any(|it| placement::text_in(it) != placement::text_in(&kept));
-        if are_new && !bugs::active(Bug::RulesOutliveDeletions) {
+        if are_new {
             let log = self.node.log.clone();
             // It fails only when the runtime ends.
             let _ = self.on_disk(move || log.sync()).await;
@@ -523,8 +522,7 @@ fn miss_checkpoint(handle: &ShardHandle, folder: &Path, log_folder: &Path) -> bo
     let is_missed = recorded > StoredState::GENESIS
         && checkpoint_files::is_missing(folder, recorded)
         // Who removes the node's whole folder means it.
-        && log_folder.exists()
-        && !bugs::active(Bug::DeletedCheckpointUnnoticed);
+        && log_folder.exists();
     handle.shared.misses_checkpoint.store(is_missed, Ordering::Relaxed);
     if is_missed {
         handle.executor.send(ToExecutor::CheckpointGone(recorded));

@@ -19,8 +19,7 @@ use holdfast_consensus::{LogError, LogStore as _};
 use holdfast_platform::config_file::to_hex;
 use holdfast_platform::folder_lock::FolderLock;
 use holdfast_platform::starts::{self, Start};
-use holdfast_platform::{clock, durable, random};
-use holdfast_proto::bugs::{self, Bug};
+use holdfast_platform::{durable, random};
 use holdfast_proto::ids::ShardId;
 use serde::{Deserialize, Serialize};
 use std::fs;
@@ -88,9 +87,7 @@ impl DataDir {
         };
         let dir = Self { path: path.to_owned(), _lock: lock };
         // It would be removed as that of a shard which is elsewhere now.
-        if SideRecord::groups(&dir.raft_dir()).contains(&ShardId::METADATA)
-            && !bugs::active(Bug::OtherRolesLogTaken)
-        {
+        if SideRecord::groups(&dir.raft_dir()).contains(&ShardId::METADATA) {
             return Err(DataDirError::OtherLog { path: dir.path, is: "the log of a sentinel" });
         }
         match dir.lacks() {
@@ -135,7 +132,6 @@ impl DataDir {
     /// Of a log without a note nothing is known: it is new, or an earlier build has used it.
     pub(crate) fn check_log(&self, instance: &str) -> Result<(), DataDirError> {
         let is = match (log_opened(&self.path), log_opened(&self.raft_dir())) {
-            _ if bugs::active(Bug::AnyLogTaken) => return Ok(()),
             (None, Some((of_log, _))) if of_log != instance => {
                 return Err(DataDirError::LogWithoutFolder(self.path.clone()));
             }
@@ -215,9 +211,6 @@ impl DataDir {
             std::io::ErrorKind::InvalidData => DataDirError::Starts(source.to_string()),
             _ => DataDirError::Io { path: self.path.clone(), source },
         })?;
-        if bugs::active(Bug::StartsByClock) {
-            return Ok(Start { number: clock::wall_ms(), ..start });
-        }
         Ok(start)
     }
 

@@ -11,9 +11,7 @@ use crate::incoming_messages::IncomingMessages;
 use crate::links::{self, Link, Replies};
 use crate::loops::Told;
 use crate::messages::{ReadBatch, ReadItem, ShardHandle, ToConsensus, ToExecutor};
-use crate::records::{
-    CHUNK_BYTES_MAX, CHUNK_RECORDS_MAX, WriteChunk, add_record, put_refusal, refused,
-};
+use crate::records::{CHUNK_BYTES_MAX, CHUNK_RECORDS_MAX, WriteChunk, add_record, put_refusal};
 use crate::script_kill;
 use crate::shared::NodeShared;
 use anyhow::Context;
@@ -26,10 +24,9 @@ use holdfast_platform::faults::{self, Point};
 use holdfast_platform::mtls::{ReadHalf, Role, Stream, WriteHalf};
 use holdfast_platform::socket::{Acceptor, Socket};
 use holdfast_platform::tcp::{Patience, make_room};
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::frame::{
-    AnswerStatus, FrameError, LINK_VERSION, LINK_VERSION_MIN, OUT_OF_ROOM, RECORD_FLAGS_AT,
-    RECORD_HEADER_LEN, ReadOp, RecordHeader, RequestRef, Response, flags, whole_frames_len,
+    AnswerStatus, FrameError, LINK_VERSION, LINK_VERSION_MIN, RECORD_FLAGS_AT, RECORD_HEADER_LEN,
+    ReadOp, RecordHeader, RequestRef, Response, flags, whole_frames_len,
 };
 use holdfast_proto::ids::{NodeId, ShardId, Term, WorkerId};
 use holdfast_proto::topology::Founding;
@@ -83,8 +80,7 @@ pub(crate) async fn accept(
     listener: Acceptor,
     threads: Vec<UnboundedSender<Greeted>>,
 ) {
-    let is_open = bugs::active(Bug::LinkPortOpenToAll);
-    let strangers = Strangers::new(if is_open { usize::MAX } else { internal_strangers_max() });
+    let strangers = Strangers::new(internal_strangers_max());
     let threads = Rc::new(threads);
     loop {
         match listener.accept().await {
@@ -176,11 +172,11 @@ async fn run_link(node: &Arc<NodeShared>, greeted: Greeted) -> anyhow::Result<()
 async fn silence(link: &Link, write: &WriteHalf) {
     // Counted, not timed, so that a pause of this process is one look.
     let (mut looks, mut patience) = (0, Patience::default());
-    while looks < SILENT_LOOKS_MAX || bugs::active(Bug::DeafLinkKept) {
+    while looks < SILENT_LOOKS_MAX {
         tokio::time::sleep(clock::until_next(Duration::from_secs(1))).await;
         let now = clock::monotonic();
         looks = if link.has_fallen_silent(now) { looks + 1 } else { 0 };
-        let wanted = if !link.is_alive(now) || bugs::active(Bug::SlowReaderReset) {
+        let wanted = if !link.is_alive(now) {
             Patience::Short
         } else if link.backlog() > QUEUED_BYTES_MAX {
             // It is not read from, and only counts as heard.
@@ -258,7 +254,7 @@ pub(crate) fn take_hello(node: &NodeShared, buffer: &mut BytesMut) -> anyhow::Re
     anyhow::ensure!(*cluster_id == node.cluster_id, "another cluster");
     anyhow::ensure!(same_secret(secret, &node.secret), "wrong secret");
     // It would take the place of the worker's real link to this node.
-    let is_meant = [NodeId(0), node.node].contains(&meant) || bugs::active(Bug::AnyNodeGreeted);
+    let is_meant = [NodeId(0), node.node].contains(&meant);
     anyhow::ensure!(is_meant, "this is node {:#}", node.node);
     check_founding(node, founding)?;
     let _ = buffer.split_to(len);
@@ -267,8 +263,7 @@ pub(crate) fn take_hello(node: &NodeShared, buffer: &mut BytesMut) -> anyhow::Re
 
 /// Nodes, shards and slots epochs of two foundings have the same numbers: the worker would go by the slots and users of another cluster.
 fn check_founding(node: &NodeShared, workers: Founding) -> anyhow::Result<()> {
-    let is_foreign =
-        workers.differs_from(node.links.founding()) && !bugs::active(Bug::ForeignProxyServed);
+    let is_foreign = workers.differs_from(node.links.founding());
     anyhow::ensure!(!is_foreign, "another founding of the cluster");
     Ok(())
 }
@@ -281,8 +276,7 @@ async fn write_link(node: Arc<NodeShared>, link: Arc<Link>, write: Arc<WriteHalf
         while let Some(mut parcel) = link.take(spare, &write).await {
             let unasked_bytes = parcel.unasked_bytes();
             let sending = link.send(&mut parcel, &write);
-            let sent = if unasked_bytes <= QUEUED_BYTES_MAX || bugs::active(Bug::MessagesBlockLink)
-            {
+            let sent = if unasked_bytes <= QUEUED_BYTES_MAX {
                 sending.await
             } else {
                 tokio::time::timeout(MESSAGES_WITHIN, sending).await.unwrap_or_else(|late| {
@@ -354,13 +348,13 @@ impl<'a> Reader<'a> {
             // A new node did not know its own at the hello.
             check_founding(self.node, founding)?;
             self.handle(&mut buffer)?;
-            if !buffer.is_empty() && !bugs::active(Bug::SlowFrameGivenUp) {
+            if !buffer.is_empty() {
                 self.give_sign_of_life(&mut last_sign);
             }
             while self.must_pause() {
                 // Its silence is of this node's making.
                 self.link.hear(clock::monotonic());
-                if self.has_too_many_messages() && !bugs::active(Bug::SilentWhilePaused) {
+                if self.has_too_many_messages() {
                     self.give_sign_of_life(&mut last_sign);
                 }
                 tokio::time::sleep(PAUSE).await;
@@ -490,13 +484,6 @@ impl<'a> Reader<'a> {
         if record.get(RECORD_FLAGS_AT).is_some_and(|flags| flags & flags::LONG != 0) {
             let record = Bytes::copy_from_slice(record);
             stage.handle.executor.send(ToExecutor::LongScript(record));
-            return Ok(());
-        }
-        if bugs::active(Bug::RefusedWithoutPlace)
-            && let Some(header) = refused(&stage.handle.shared, record)?
-        {
-            let error = format!("-{OUT_OF_ROOM}\r\n");
-            self.answer(header.tag, AnswerStatus::Reply, error.as_bytes());
             return Ok(());
         }
         let full = stage.writes.len() + record.len() > CHUNK_BYTES_MAX;

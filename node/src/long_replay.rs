@@ -8,7 +8,6 @@ use crate::checkpoint_files::Writer;
 use crate::executor::Packing;
 use anyhow::Context;
 use holdfast_engine::replay::{Replay, ReplayError};
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::ShardId;
 use std::path::Path;
 
@@ -35,7 +34,7 @@ impl<'a> LongReplay<'a> {
         replay: &mut Replay,
         apply: impl FnOnce(&mut Replay) -> Result<bool, ReplayError>,
     ) -> anyhow::Result<()> {
-        let Some(limit) = allocator::limit_bytes().filter(|_| !bugs::active(Bug::HolesStay)) else {
+        let Some(limit) = allocator::limit_bytes() else {
             return Ok(apply(replay).map(drop)?);
         };
         let packing = self.packing.get_or_insert_with(|| Packing::of(replay.engine()));

@@ -32,7 +32,6 @@ use holdfast_platform::room::{self, Room};
 use holdfast_platform::socket::Listener;
 use holdfast_platform::starts::{self, Start};
 use holdfast_platform::{clock, faults, http};
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{LogIndex, NodeId, RaftId, ShardId};
 use holdfast_proto::parameters::ClusterSettings;
 use holdfast_proto::sentinel_client::{ClientError, SentinelClient};
@@ -160,12 +159,7 @@ impl Node {
         let data = Arc::new(DataDir::open(&config.data_dir)?);
         faults::start(Some(&config.data_dir)).map_err(anyhow::Error::msg)?;
         // Ahead of everything that writes: there may be no other room.
-        if !bugs::active(Bug::LeftoversStay) {
-            room::remove_leftovers(&config.data_dir).context("remove what was not finished")?;
-        }
-        if bugs::active(Bug::FullDiskEndsNode) {
-            room::stop_waiting();
-        }
+        room::remove_leftovers(&config.data_dir).context("remove what was not finished")?;
         let room = Room::of_folder(&config.data_dir, RESERVE_BYTES).context("look for room")?;
         crate::allocator::spill::place_in(&config.data_dir);
         let identity = data.identity(&config.cluster_id.0)?;
@@ -435,7 +429,7 @@ fn has_moved(info: &v1::NodeInfo, known: &v1::Topology) -> bool {
     let own = known.nodes.iter().find(|node| node.id == info.id);
     let Some(own) = own.filter(|own| own.peer_addr != info.peer_addr) else { return false };
     tracing::info!(former = own.peer_addr, "this node has moved: it needs a sentinel to start");
-    !bugs::active(Bug::CopySteersOriginal)
+    true
 }
 
 /// A copy of a data folder that is refused must not overtake its original by starting again and again.
@@ -555,7 +549,6 @@ impl Starter {
         })?;
         let (kept, kept_topology) = watch::channel(Arc::default());
         let heard = topology_cache::load(&self.data.hearsay_file(), &self.shared.cluster_id);
-        let heard = heard.filter(|_| !bugs::active(Bug::HeardSettingsForgotten));
         let kept_hearsay = heard.as_ref().map(v1::Topology::rank);
         let (news, hearsay) = watch::channel(heard.unwrap_or_default());
         if sentinels.is_some() {

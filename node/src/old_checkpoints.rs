@@ -4,7 +4,6 @@
 use crate::checkpoint_files;
 use crate::shard_shared::ShardShared;
 use holdfast_platform::room::Room;
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{LogIndex, ShardId};
 use std::collections::BTreeMap;
 use std::io;
@@ -43,7 +42,7 @@ impl OldCheckpoints {
         let data_bytes = replica.used_memory.load(Ordering::Relaxed);
         let keeps_spare = room.can_spare(room.at_most(data_bytes + LOG_BYTES, DISK_PART));
         let is_done = |(before, has_spare): &(LogIndex, bool)| {
-            *before == recorded && (keeps_spare || !has_spare || bugs::active(Bug::SpareStays))
+            *before == recorded && (keeps_spare || !has_spare)
         };
         if !self.removed.get(&replica.shard).is_some_and(is_done) {
             checkpoint_files::remove_old(folder, recorded, usize::from(keeps_spare))?;

@@ -31,7 +31,6 @@ use holdfast_consensus::{LogReader, LogWrite, Replica, ReplicaConfig, StoredStat
 use holdfast_engine::{CheckpointSummary, Engine, EngineConfig, LoadError};
 use holdfast_platform::clock;
 use holdfast_platform::config_file::to_hex;
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::frame::BatchHeader;
 use holdfast_proto::ids::{LogIndex, RaftId, ShardId, Term};
 use holdfast_proto::parameters::ClusterSettings;
@@ -411,7 +410,7 @@ pub(crate) fn open(
     disk.tidy(shard, recorded)?;
     restore_if_due(node, disk, what)
         .with_context(|| format!("{shard}: restore it from its backups"))?;
-    let put_back = raft_id <= node.put_back_up_to && !bugs::active(Bug::OldFolderVotes);
+    let put_back = raft_id <= node.put_back_up_to;
     if !put_back {
         salvage::bring_back_if_due(disk, what)?;
     }
@@ -540,7 +539,7 @@ fn find(
     if let Some(former) = &stored
         && former.raft_id == RaftId(replica.continues)
         // If it has gone on alone too, by a decision that the sentinels have forgotten, the logs have parted for good.
-        && (!is_surely_only_voter(&*reader, shard, former) || bugs::active(Bug::LoneLogContinued))
+        && (!is_surely_only_voter(&*reader, shard, former))
     {
         tracing::info!(%shard, former = %former.raft_id, now = %raft_id, "the replica learns again, from its own log on");
         disk.pass_mark_on(shard, former.raft_id, raft_id);

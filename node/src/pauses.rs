@@ -5,7 +5,6 @@
 //! Times are the shard's.
 
 use crate::page::{Page, WORDS};
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::slot::Slot;
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -47,7 +46,7 @@ impl Pauses {
     /// As the last process left them, if the disk has room for the file.
     pub(crate) fn of_folder(folder: &Path) -> Self {
         let page = Page::of_file(&folder.join(FILE)).ok();
-        page.filter(|_| !bugs::active(Bug::PausesForgotten)).map_or_else(Self::forgetful, Self)
+        page.map_or_else(Self::forgetful, Self)
     }
 
     /// Such as are forgotten with the process.
@@ -57,9 +56,7 @@ impl Pauses {
 
     /// An expiry of this time was set aside. Clients do not see expired keys all the same.
     pub(crate) fn pause_expiry(&self, time_ms: u64) {
-        if !bugs::active(Bug::DeadlyExpiryRepeated) {
-            self.0[EXPIRY].store(time_ms, Relaxed);
-        }
+        self.0[EXPIRY].store(time_ms, Relaxed);
     }
 
     pub(crate) fn is_expiry_paused(&self, now_ms: u64) -> bool {
@@ -74,9 +71,7 @@ impl Pauses {
             // A replay comes to the same one again.
             (self.0[at + 1].load(Relaxed) != place, self.holds(*at, time_ms), since_ms)
         };
-        if let Some(at) = evictions().min_by_key(age)
-            && !bugs::active(Bug::DeadlyEvictionRepeated)
-        {
+        if let Some(at) = evictions().min_by_key(age) {
             self.0[at + 1].store(place, Relaxed);
             self.0[at].store(time_ms, Relaxed);
         }

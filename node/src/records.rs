@@ -4,7 +4,6 @@ use crate::links::Replies;
 use crate::shard_shared::ShardShared;
 use bytes::{BufMut, Bytes, BytesMut};
 use holdfast_engine::{AuditPosition, DueFields, Engine, EngineLimits, visit_loaded_code};
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::frame::{
     AnswerStatus, BATCH_HEADER_LEN, EVICT_VOLATILE, FrameError, RECORD_FLAGS_AT, RECORD_HEADER_LEN,
     RecordHeader, RecordOp, UnblockReason, flags,
@@ -33,7 +32,6 @@ impl WriteChunk {
     /// Room for the header and for a first record. No more: entries are kept for a while, and most have one
     /// small record.
     pub(crate) fn begin(record_len: usize) -> BytesMut {
-        let record_len = if bugs::active(Bug::SmallWritesHoldPages) { 4096 } else { record_len };
         let mut data = BytesMut::with_capacity(BATCH_HEADER_LEN + record_len);
         data.put_bytes(0, BATCH_HEADER_LEN);
         data
@@ -125,7 +123,7 @@ impl InternalRecord {
 
     /// Another shard acts on it: a loss of power must not take it back, as it may the last writes.
     pub(crate) fn is_durable(&self) -> bool {
-        self.0[0] == RecordOp::MoveSlots as u8 && !bugs::active(Bug::MoveNotSynced)
+        self.0[0] == RecordOp::MoveSlots as u8
     }
 
     /// Deletes all data.

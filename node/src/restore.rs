@@ -18,7 +18,6 @@ use holdfast_backup::seal;
 use holdfast_engine::replay::{Replay, ReplayError};
 use holdfast_engine::{Engine, EngineConfig, LoadError};
 use holdfast_platform::memory::Pool;
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{LogIndex, Term};
 use holdfast_proto::parameters::ClusterSettings;
 use holdfast_proto::{placement, v1};
@@ -68,7 +67,7 @@ impl<'a> Bounded<'a> {
     fn is_short(&self) -> bool {
         let is_short =
             || self.pool.unused_at_most().is_some_and(|unused| unused < self.reserve_bytes());
-        if is_short() && !bugs::active(Bug::RestoreUnbounded) {
+        if is_short() {
             allocator::trim();
             self.was_short.set(is_short());
         }
@@ -287,7 +286,6 @@ fn last_damage(all: &[(String, Result<Manifest, BackupError>)]) -> Option<String
 fn is_behind_backup(origin: Option<v1::ReplicaOrigin>, end: Option<(u64, u64)>) -> bool {
     let (index, term) = end.unwrap_or_default();
     origin.is_some_and(|it| (term, index) < (it.backup_term, it.backup_index))
-        && !bugs::active(Bug::LeftoversRestored)
 }
 
 /// Whether the pieces that a listing has left out are of no use, with a backup and a kept copy that reach so far.

@@ -7,7 +7,6 @@ use crate::shared::NodeShared;
 use holdfast_consensus::log::{readable_part, visit_after_checkpoint};
 use holdfast_consensus::state::HardState;
 use holdfast_consensus::{LogReader, LogWrite, StoredState};
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{LogIndex, RaftId, ShardId, Term};
 use holdfast_proto::v1;
 
@@ -47,7 +46,7 @@ pub(crate) fn remains(
         None => disk.visit_damaged_log(shard, raft_id..=raft_id, &mut look)?,
     }
     let mut alone = None;
-    if (found.is_some() || !has_log) && !bugs::active(Bug::CheckpointAloneWorthless) {
+    if found.is_some() || !has_log {
         let (log_ms, log_end) =
             found.as_ref().map_or((0, 0), |(at, part)| (at.time_ms, part.last.0.0));
         alone = match checkpoint_alone(disk, shard, raft_id, LogIndex(log_end + 1)) {
@@ -70,8 +69,7 @@ pub(crate) fn remains(
                     shard,
                     recorded,
                     engine_config_of(&node.cluster_id, what),
-                )?)
-            && !bugs::active(Bug::DamagedCopyWorthless);
+                )?);
         if is_usable {
             let (raft_id, node, last_term, last_index) =
                 (raft_id.0, node.node.0, last_term.0, last_index.0);

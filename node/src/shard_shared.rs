@@ -8,7 +8,6 @@ use crate::mark::{Mark, Place, UNKNOWN};
 use bytes::Bytes;
 use holdfast_consensus::{LogReader, StoredState};
 use holdfast_engine::{BusyScript, Engine, EngineConfig, Overdue};
-use holdfast_proto::bugs;
 use holdfast_proto::ids::{LogIndex, NodeId, RaftId, ShardId, Term};
 use holdfast_proto::v1;
 use std::collections::BTreeSet;
@@ -574,8 +573,7 @@ impl ShardShared {
     /// state that the executor holds then contains every write acknowledged before `now`.
     pub(crate) fn lease_holds(&self, now: Duration) -> bool {
         let until = self.lease_until_us.load(Ordering::Acquire);
-        let forever = until > 0 && bugs::active(bugs::Bug::LeaseNotChecked);
-        self.is_serving() && ((now.as_micros() as u64) < until || forever)
+        self.is_serving() && (now.as_micros() as u64) < until
     }
 }
 

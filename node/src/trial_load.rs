@@ -4,7 +4,6 @@
 //! their logs for it, the backups would have it too, and the shard would be gone when they have restarted.
 
 use holdfast_engine::{LoadError, TrialLoad};
-use holdfast_proto::bugs::{self, Bug};
 use std::cell::Cell;
 use std::io::{self, Read, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -115,8 +114,8 @@ impl<R: Read, F: Fn() -> Option<u64>> Read for Metered<'_, R, F> {
         self.item_bytes.set(self.item_bytes.get() + len as u64);
         // Between values too: waiters and the like stay until the end.
         let looks = self.read_bytes / LOOK_EVERY_BYTES > before / LOOK_EVERY_BYTES;
-        let per_byte = if bugs::active(Bug::TrialUnderrated) { 16 } else { MEMORY_PER_BYTE };
-        let needed = ((self.item_bytes.get() + LOOK_EVERY_BYTES) * per_byte).min(self.needed_max);
+        let needed =
+            ((self.item_bytes.get() + LOOK_EVERY_BYTES) * MEMORY_PER_BYTE).min(self.needed_max);
         if looks && (self.unused_memory)().unwrap_or(UNUSED_ASSUMED) < needed {
             self.is_too_large.set(true);
             return Err(io::ErrorKind::OutOfMemory.into());

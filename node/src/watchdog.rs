@@ -19,7 +19,6 @@ use crate::shard_shared::ShardShared;
 use crate::shared::NodeShared;
 use holdfast_platform::beats::Beats;
 use holdfast_platform::faults;
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{ShardId, Term};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -108,7 +107,7 @@ impl Watchdog {
             let hangs = it.idle_looks > LOOKS_UNTIL_HUNG;
             it.since =
                 if hangs { it.since.max(used.saturating_sub(WAITING_TAKES / 2)) } else { it.since };
-            hangs && !bugs::active(Bug::HungLoadUnseen)
+            hangs
         })
     }
 
@@ -165,8 +164,7 @@ fn patience(
 ) -> Duration {
     match mark.busy() {
         Some(place) if place.index.0 <= mark.reached() && !reads => {
-            let has_led =
-                mark.led().any(|led| led == term) && !bugs::active(Bug::AnsweredRecordFeared);
+            let has_led = mark.led().any(|led| led == term);
             allowed * if has_led { ANSWERED } else { AGAIN }
         }
         Some(place) if backlog.is_certain(place.index) => allowed * SETTLED,
@@ -206,8 +204,7 @@ async fn run(node: Arc<NodeShared>, mut beats: Beats) {
     let mut watchdog = Watchdog::default();
     loop {
         beats.next().await;
-        let is_blind = bugs::active(Bug::ClosingUnwatched);
-        for handle in if is_blind { node.shards.all() } else { node.shards.watched() } {
+        for handle in node.shards.watched() {
             let shared = &handle.shared;
             shared.age_status();
             let Some(mark) = shared.mark.get() else { continue };
@@ -254,9 +251,7 @@ async fn run(node: Arc<NodeShared>, mut beats: Beats) {
 /// Whether the executor is at something that will heed it.
 fn break_off(shared: &ShardShared, transaction: u64, script: Option<u32>) -> bool {
     // A transaction may be at a script.
-    !bugs::active(Bug::NothingBrokenOff)
-        && (shared.overdue.break_off(transaction)
-            | script.is_some_and(|run| shared.script.break_off(run)))
+    shared.overdue.break_off(transaction) | script.is_some_and(|run| shared.script.break_off(run))
 }
 
 /// Blocks the thread, which has nothing left to do that matters.

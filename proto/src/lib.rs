@@ -12,7 +12,6 @@
 #![forbid(unsafe_code)]
 
 pub mod acl;
-pub mod bugs;
 pub mod command;
 pub mod events;
 pub mod frame;

@@ -14,7 +14,6 @@ use axum::http::{Request, StatusCode, header::AUTHORIZATION};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use holdfast_platform::http;
 use holdfast_platform::mtls::{Mtls, Role};
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::v1;
 use std::time::Duration;
 
@@ -76,7 +75,7 @@ fn may_live(error: &std::io::Error) -> bool {
     };
     let is_dropped =
         matches!(error.kind(), BrokenPipe | ConnectionAborted | ConnectionReset | UnexpectedEof);
-    error.kind() == TimedOut || is_dropped && !bugs::active(Bug::DroppedSiblingIsGone)
+    error.kind() == TimedOut || is_dropped
 }
 
 async fn call(path: &str, addr: &str, proof: &Proof, request: Bytes) -> std::io::Result<Bytes> {

@@ -27,7 +27,6 @@ use holdfast_platform::config_file::Hex;
 use holdfast_platform::durable;
 use holdfast_platform::folder_lock::FolderLock;
 use holdfast_platform::starts::{self, Start};
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{LogIndex, RaftId, ShardId, Term};
 use holdfast_proto::v1;
 use holdfast_proto::v1::SentinelStanding as Standing;
@@ -127,7 +126,7 @@ impl Folder {
             .with_context(|| format!("{} is used by another process", dir.display()))?;
         let (identity, log) = (dir.join(IDENTITY), dir.join(LOG));
         anyhow::ensure!(
-            !is_log_of_node(&log) || bugs::active(Bug::OtherRolesLogTaken),
+            !is_log_of_node(&log),
             "{} is the log of a node. Is the right disk mounted there?",
             log.display()
         );
@@ -136,7 +135,7 @@ impl Folder {
         }
         let is_new = !identity.try_exists()?;
         anyhow::ensure!(
-            !is_new || files_in(&log)?.is_empty() || bugs::active(Bug::NewFolderClearsLog),
+            !is_new || files_in(&log)?.is_empty(),
             "{} has a log and no {IDENTITY}. Is the right disk mounted here? If that folder is lost, move the files out of {LOG}/",
             named()
         );
@@ -238,8 +237,7 @@ impl Folder {
         let (aside, log) = (self.dir.join(GIVEN_UP), self.dir.join(LOG));
         let logs = files_in(&log)?;
         // A log that has never had a group may stand where the disk with the right one is not mounted, and that needs its snapshot.
-        let keeps_snapshots =
-            SideRecord::groups(&log).is_empty() && !bugs::active(Bug::SnapshotGoesWithoutLog);
+        let keeps_snapshots = SideRecord::groups(&log).is_empty();
         let mut found = Vec::new();
         for entry in fs::read_dir(&self.dir)? {
             let name = entry?.file_name();
@@ -276,7 +274,7 @@ impl Folder {
     fn check_owner_of(&self, log: Option<&StoredState>) -> anyhow::Result<()> {
         let Some(owner) = log.map(|log| sentinel_of(log.raft_id).0) else { return Ok(()) };
         anyhow::ensure!(
-            owner == self.owner.sentinel || bugs::active(Bug::AnySentinelLogTaken),
+            owner == self.owner.sentinel,
             "{} is the log of sentinel {owner}, this one is {}. Is the right disk mounted there? With an empty one it joins the others again",
             self.dir.join(LOG).display(),
             self.owner.sentinel
@@ -286,7 +284,7 @@ impl Folder {
 
     /// A snapshot that is not there at all is not damaged: log and folder may each be whole, and of different times.
     fn without_snapshot(&self, error: io::Error) -> Trouble {
-        if error.kind() != io::ErrorKind::NotFound || bugs::active(Bug::MismatchTakenForDamage) {
+        if error.kind() != io::ErrorKind::NotFound {
             return error.into();
         }
         Trouble::Other(anyhow::anyhow!(

@@ -11,7 +11,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::topology::Rank;
 use holdfast_proto::v1;
 use tokio::sync::Notify;
@@ -151,7 +150,7 @@ impl Reminder {
             | Command::Backup(_)
             | Command::Recall(_) => false,
         };
-        is_grave && self.beside(own).is_some() && !bugs::active(Bug::ForgetfulSentinelsAct)
+        is_grave && self.beside(own).is_some()
     }
 
     pub(crate) fn forget(&self) {
@@ -220,7 +219,7 @@ impl Inquiry {
     ) -> Result<v1::Topology, String> {
         self.check_complete(&v1::Topology::default(), lost)?;
         let mut newest = self.newest.ok_or_else(|| "no node answers: start them".to_owned())?;
-        if newest.rank() > own.rank() && !bugs::active(Bug::RecalledWithoutLeap) {
+        if newest.rank() > own.rank() {
             newest.version += UNHEARD_CHANGES_MAX;
             newest.last_raft_id += UNHEARD_CHANGES_MAX;
         }

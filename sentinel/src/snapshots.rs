@@ -7,7 +7,6 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use holdfast_platform::durable;
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::LogIndex;
 
 use crate::core::cipher::{Cipher, ReadError};
@@ -50,7 +49,7 @@ impl Snapshots {
         for (index, state) in &self.needed {
             let path = self.path(*index);
             let is_there = path.try_exists()? && fs::metadata(&path)?.len() == state.len() as u64;
-            if !is_there && !bugs::active(Bug::DeletedSnapshotStaysAway) {
+            if !is_there {
                 durable::replace(&path, state)?;
                 tracing::warn!(path = %path.display(), "a snapshot was deleted or cut short, and is put back");
             }

@@ -9,7 +9,6 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use bytes::Bytes;
 use holdfast_platform::durable;
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::v1;
 
 use crate::config::Config;
@@ -29,7 +28,7 @@ pub(crate) async fn refuse_copy(
         return Ok(());
     };
     let (mark, former) = (config.data_dir.join(MARK), folder.api_addr().to_owned());
-    if former == own.api_addr || bugs::active(Bug::CopySteersOriginal) {
+    if former == own.api_addr {
         return Ok(());
     }
     if !former.is_empty() && runs_at(&former, config, orders).await {

@@ -4,7 +4,6 @@
 use super::GENESIS;
 use crate::manifest::are_foreign;
 use crate::{Manifest, ShardPart};
-use holdfast_proto::bugs::{self, Bug};
 use serde::{Deserialize, Serialize};
 
 const SUFFIX: &str = ".log.zst.enc";
@@ -86,11 +85,9 @@ pub struct Part {
 impl ShardLog {
     /// Keeps only so many of the last pieces.
     pub(crate) fn cut_to(&mut self, kept: usize) {
-        if !bugs::active(Bug::ArchiveListedWhole) {
-            self.pieces.sort_unstable_by_key(|piece| std::cmp::Reverse(piece.rank()));
-            let cut = self.pieces.drain(kept..).map(|piece| piece.first);
-            self.cut_from = cut.chain(self.cut_from).min();
-        }
+        self.pieces.sort_unstable_by_key(|piece| std::cmp::Reverse(piece.rank()));
+        let cut = self.pieces.drain(kept..).map(|piece| piece.first);
+        self.cut_from = cut.chain(self.cut_from).min();
     }
 
     /// All parts in their order. Where two logs contradict each other, because a shard lost power and went on from
@@ -150,9 +147,6 @@ impl ShardLog {
             last = part.last;
             let least = if last == part.piece.last { part.piece.term } else { part.piece.before };
             terms = least..=part.piece.term;
-            if last < part.piece.last && bugs::active(Bug::LostEntriesFillGap) {
-                terms = 0..=u64::MAX;
-            }
         }
         chain
     }

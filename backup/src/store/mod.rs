@@ -10,7 +10,6 @@ use crate::error::BackupError;
 use crate::manifest::{self, Manifest};
 use crate::retention::Holds;
 use bytes::Bytes;
-use holdfast_proto::bugs::{self, Bug};
 #[cfg(not(feature = "s3"))]
 use no_bucket as bucket;
 
@@ -235,9 +234,7 @@ impl Store {
         let (mut all, mut newest) = (Vec::new(), None::<String>);
         for id in self.backups(cluster_id).await?.into_iter().rev() {
             let mut found = self.manifest(cluster_id, &id).await;
-            if let (Err(BackupError::Store { .. }), Some(newest)) = (&found, &newest)
-                && !bugs::active(Bug::OldManifestBlocks)
-            {
+            if let (Err(BackupError::Store { .. }), Some(newest)) = (&found, &newest) {
                 self.manifest(cluster_id, newest).await?;
                 found = match self.manifest(cluster_id, &id).await {
                     Err(BackupError::Store { reason, .. }) => {

@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-use holdfast_proto::bugs;
-
 use super::plan::{Plan, PlanKind};
 use super::search::{run_caught, search, shorten};
 
@@ -73,22 +71,12 @@ pub struct SimArgs {
     /// Stop after this many failures.
     #[arg(long, default_value_t = 5)]
     failures: usize,
-    /// Stop after this many seconds; with --bugs, give each bug this long.
+    /// Stop after this many seconds.
     #[arg(long)]
     seconds: Option<u64>,
     /// With --seed: only the totals.
     #[arg(long)]
     quiet: bool,
-    /// Run with each deliberate bug until it is noticed, and print the table. Plans of all kinds are
-    /// tried in turn, unless one is named. A release has none.
-    #[arg(long, conflicts_with = "seed")]
-    bugs: bool,
-    /// With --bugs: begin with the seeds that are known to notice each.
-    #[arg(long)]
-    quick: bool,
-    /// With --bugs: only this one; with --seed: run with it.
-    #[arg(long)]
-    bug: Option<String>,
     /// Do not look for a shorter schedule of a failure.
     #[arg(long)]
     no_shorten: bool,
@@ -102,24 +90,10 @@ fn parse_seeds(text: &str) -> Result<(u64, u64), String> {
 
 /// Runs the subcommand; false if a promise was broken.
 pub fn main(args: &SimArgs) -> bool {
-    if args.bugs {
-        return table(args);
-    }
     match args.seed {
         Some(seed) => one(seed, args),
         None => many(args),
     }
-}
-
-fn table(args: &SimArgs) -> bool {
-    if !bugs::EXIST {
-        println!("a release has no deliberate bugs: build the profile sim, or dev");
-        return false;
-    }
-    let limit = args.seconds.map(Duration::from_secs);
-    let only = [kind(args)];
-    let kinds = if only == [PlanKind::Plain] { &PlanKind::FOR_BUGS[..] } else { &only };
-    super::bugs::table(args.quick, args.bug.as_deref(), limit, kinds)
 }
 
 fn kind(args: &SimArgs) -> PlanKind {
@@ -141,17 +115,7 @@ fn kind(args: &SimArgs) -> PlanKind {
     chosen.iter().find(|(chosen, _)| *chosen).map_or(PlanKind::Plain, |(_, kind)| *kind)
 }
 
-/// Gives the process the bug of `--bug`.
-fn misbehave(args: &SimArgs) {
-    let named = |bug: &bugs::Bug| {
-        let name = args.bug.as_deref().unwrap_or_default();
-        format!("{bug:?}").eq_ignore_ascii_case(name)
-    };
-    bugs::set(bugs::Bug::ALL.into_iter().find(named));
-}
-
 fn one(seed: u64, args: &SimArgs) -> bool {
-    misbehave(args);
     let plan = plan(args, seed);
     if !args.quiet {
         describe(&plan);

@@ -12,7 +12,6 @@
 //! and shortens failures, [`cli`] is the subcommand.
 
 mod archive;
-mod bugs;
 pub mod cli;
 mod clients;
 mod faults;

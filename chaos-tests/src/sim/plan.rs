@@ -387,8 +387,6 @@ impl PlanKind {
         Self::Upgrade,
         Self::Weeks,
     ];
-    /// Those that look for deliberate bugs.
-    pub const FOR_BUGS: [Self; 3] = [Self::Plain, Self::Staged, Self::Rush];
 
     /// What the seed stands for.
     pub fn plan(self, seed: u64) -> Plan {

@@ -18,7 +18,6 @@ use anyhow::{Context, bail};
 use holdfast_platform::clock;
 use holdfast_platform::folder_lock::FolderLock;
 use holdfast_platform::mtls::Mode;
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::v1;
 use layout::Layout;
 use rustix::fs::{FlockOperation, flock};
@@ -274,11 +273,10 @@ async fn live(
         if ready && Instant::now() >= next_status {
             next_status = Instant::now() + clock::until_next(STATUS_PERIOD);
             // Sentinels that do not answer must not keep anybody from being started again.
-            let hurries = !bugs::active(Bug::RestartAwaitsSentinels);
             tokio::select! {
                 () = status.update(&access, processes) => {}
-                () = tokio::time::sleep(STATUS_PATIENCE), if hurries && !is_calm => {}
-                _ = deaths.recv(), if hurries => continue,
+                () = tokio::time::sleep(STATUS_PATIENCE), if !is_calm => {}
+                _ = deaths.recv() => continue,
             }
         }
         let pause = if is_calm { STATUS_PERIOD } else { Duration::from_millis(30) };

@@ -20,7 +20,6 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, Once, PoisonError};
 
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{LogIndex, RaftId, ShardId, Term};
 use holdfast_proto::v1;
 use prost::Message as _;
@@ -197,7 +196,7 @@ impl RaftEngineStore {
             let entry = || format!("{DAMAGED_ENTRY}{known}");
             return Err(LogError::Corrupt(if is_hole { damage.clone() } else { entry() }));
         }
-        if failed_sync::is_noted(dir)? && !bugs::active(Bug::FailedSyncForgotten) {
+        if failed_sync::is_noted(dir)? {
             failed_sync::write_anew(log_files(dir)?)?;
         }
         // All are mended, also behind one that is beyond that: the log may be read for `holdfast recover`.
@@ -303,15 +302,14 @@ impl RaftEngineStore {
         if let Some(first) = write.entries.first() {
             // raft-engine forgets a truncation with the file that holds it. If that left no entry, a restart brings
             // rewritten ones back, and this one would not follow on them.
-            if first.index == group.base.truncated_index + 1 && !bugs::active(Bug::DeadEntriesBack)
-            {
+            if first.index == group.base.truncated_index + 1 {
                 batch.add_command(id, Command::Compact { index: first.index });
             }
             batch.add_entries::<Entries>(id, &write.entries).map_err(engine_error)?;
             for long in write.entries.iter().filter(|it| it.data.len() >= long_reads::LONG_BYTES) {
                 group.base.long_index = long.index;
                 group.base.long_bytes = group.base.long_bytes.max(long.data.len() as u64);
-                base_changed |= !bugs::active(Bug::LongEntryForgotten);
+                base_changed = true;
             }
         }
         if let Some(hs) = write.hard_state {
@@ -368,7 +366,6 @@ fn noting_damage<T>(dir: &Path, open: impl FnOnce() -> T) -> T {
             let text = panic.payload_as_str().unwrap_or_default();
             // No other reason: a lack of threads must not condemn a log.
             if (text.ends_with("has a hole") || text.starts_with("attempt to overwrite compacted"))
-                && !bugs::active(Bug::HoleNotNoted)
                 && let Some(dir) = opening().take()
             {
                 let damage = format!("{HOLE}{text}");
@@ -474,11 +471,7 @@ impl LogStore for RaftEngineStore {
         let mut joined = 0;
         for write in batch {
             let bytes: usize = write.entries.iter().map(|entry| entry.data.len()).sum();
-            if joined > 0
-                && bytes > 0
-                && joined + bytes > self.block_bytes()
-                && !bugs::active(Bug::BlocksOfAllShards)
-            {
+            if joined > 0 && bytes > 0 && joined + bytes > self.block_bytes() {
                 // The sync of the last one covers this: a full file is synced before the next is begun.
                 self.engine.write(&mut out, false).map_err(engine_error)?;
                 (out, joined) = (LogBatch::default(), 0);
@@ -744,7 +737,7 @@ fn check_header(path: &Path) -> Result<(), LogError> {
         front.ends_with(&1u64.to_be_bytes()) || !front.ends_with(&VERSION_2) && is_aligned;
     let right = [&MAGIC[..], &if is_version_1 { 1u64.to_be_bytes() } else { VERSION_2 }].concat();
     let wrong = front.iter().zip(&right).filter(|(is, right)| is != right).count();
-    if (1..=2).contains(&wrong) && !bugs::active(Bug::HeaderNotMended) {
+    if (1..=2).contains(&wrong) {
         tracing::warn!(file = %path.display(), "a damaged header of the log is written anew");
         let file = File::options().write(true).open(path)?;
         std::os::unix::fs::FileExt::write_all_at(&file, &right, 0)?;

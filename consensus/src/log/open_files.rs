@@ -11,7 +11,6 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 
 use holdfast_platform::{durable, random, room};
-use holdfast_proto::bugs::{self, Bug};
 use raft_engine::env::{DefaultFileSystem, FileSystem, Handle as _, Permission};
 
 pub(super) type File = <DefaultFileSystem as FileSystem>::Handle;
@@ -128,7 +127,7 @@ impl OpenFiles {
 
     /// What fails, as for want of room, is tried again at the next call.
     pub(super) fn put_back_deleted(&self) {
-        if self.folder.get().is_some_and(Folder::is_anothers) || bugs::active(Bug::DeletedLogLost) {
+        if self.folder.get().is_some_and(Folder::is_anothers) {
             return;
         }
         let all = lock(&self.all);

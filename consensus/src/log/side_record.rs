@@ -13,7 +13,6 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{LogIndex, RaftId, ShardId, Term};
 use serde::{Deserialize, Serialize};
 
@@ -107,12 +106,7 @@ impl SideRecord {
     /// Before [`Self::open`]: how far the logs were synced, if entries behind that may be torn, acknowledged or not. Else none.
     pub fn synced_before_cut(dir: &Path, boot_id: &str) -> BTreeMap<ShardId, LogIndex> {
         // An error shows when it is opened.
-        let cut = Self::read(dir).ok().filter(|side| {
-            match bugs::active(Bug::OnlyAcknowledgedEntriesTear) {
-                true => side.is_cut(boot_id),
-                false => side.has_lost_unsynced(boot_id),
-            }
-        });
+        let cut = Self::read(dir).ok().filter(|side| side.has_lost_unsynced(boot_id));
         let groups = cut.into_iter().flat_map(|side| side.record.groups);
         groups.map(|(shard, group)| (ShardId(shard), LogIndex(group.index))).collect()
     }
@@ -219,9 +213,6 @@ impl SideRecord {
         raft_id: RaftId,
         stored: Option<&StoredState>,
     ) -> Decision {
-        if bugs::active(Bug::AmnesiacRejoins) {
-            return Decision::Run;
-        }
         let recorded = self.record.groups.get(&shard.0);
         // What this process has recorded of a shard, it has begun itself: nothing is gone then.
         let gone = self.missing && recorded.is_none();

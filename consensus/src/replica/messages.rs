@@ -4,7 +4,6 @@ use super::Replica;
 use crate::convert::message_from_wire;
 use crate::error::{CampaignError, StepError};
 use crate::lease;
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{LogIndex, RaftId};
 use holdfast_proto::v1;
 use raft::eraftpb::{Message, MessageType};
@@ -28,7 +27,7 @@ impl Replica {
             }
         }
         let drops_late_orders = message.drops_late_orders;
-        if message.asks_again && !bugs::active(Bug::LeftEntriesComeLate) {
+        if message.asks_again {
             self.long_appends.retain(|((to, _), _)| *to != message.from);
         }
         let message = message_from_wire(message)?;
@@ -171,7 +170,7 @@ impl Replica {
         let loyal_until =
             self.heard_leader.map_or(Duration::ZERO, |at| at + self.cfg.vote_refusal());
         let until = loyal_until.max(self.promised_until);
-        (now < until && !bugs::active(Bug::NoVoteRefusal)).then(|| until - now)
+        (now < until).then(|| until - now)
     }
 
     pub(super) fn may_campaign(&self, now: Duration) -> Result<(), CampaignError> {

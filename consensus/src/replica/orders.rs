@@ -4,7 +4,6 @@ use super::{Replica, TRANSFER_LAG_MAX, Transfer};
 use crate::error::{CampaignError, ChangeError, ForgetError, ProposeError, TransferError};
 use crate::membership::{self, MembershipChange};
 use crate::state::Entry;
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{LogIndex, RaftId, Term};
 use raft::eraftpb::{ConfChangeV2, EntryType, Message};
 use raft::{INVALID_ID, StateRole};
@@ -40,9 +39,6 @@ impl Replica {
     pub fn leader_is_gone(&mut self, term: Term, leader: RaftId) {
         if (self.raw.raft.term, self.raw.raft.leader_id) == (term.0, leader.0) {
             self.heard_leader = None;
-            if bugs::active(Bug::PromiseNotKept) {
-                self.promised_until = Duration::ZERO;
-            }
         }
     }
 
@@ -94,9 +90,7 @@ impl Replica {
         if !why.is_empty() {
             return Err(TransferError::NotReady { to, why });
         }
-        if !bugs::active(Bug::LeaseKeptInHandOver) {
-            self.rounds.bar(Term(self.raw.raft.term), LogIndex(self.log_end().1));
-        }
+        self.rounds.bar(Term(self.raw.raft.term), LogIndex(self.log_end().1));
         self.transfer = Some(Transfer { to, abort_at: now + self.transfer_timeout(now) });
         self.raw.transfer_leader(to.0);
         self.after_step();
@@ -121,9 +115,7 @@ impl Replica {
         let end = LogIndex(self.log_end().1);
         let obeyed_up_to =
             if self.drop_late_orders.contains(&to) { end } else { LogIndex(u64::MAX) };
-        if !bugs::active(Bug::LeaseKeptInHandOver) {
-            self.rounds.bar(Term(self.raw.raft.term), obeyed_up_to);
-        }
+        self.rounds.bar(Term(self.raw.raft.term), obeyed_up_to);
         end
     }
 

@@ -4,7 +4,6 @@ use super::{invalid, payload};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use holdfast_platform::mtls::{Stream, WriteHalf};
 use holdfast_platform::tcp::make_room;
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::ShardId;
 use holdfast_proto::v1::{GroupMessage, PeerFrame, RaftMessage};
 use prost::Message;
@@ -22,7 +21,7 @@ const TRAILER_LEN: usize = 5;
 /// Whether frames of messages end with a checksum on this connection. That of TCP lets one damaged segment in 65,536 through, and
 /// what is in a log stays there; TLS has a better one.
 pub(super) fn has_checksums(stream: &WriteHalf) -> bool {
-    stream.is_plain_tcp() && !bugs::active(Bug::PeerFramesUnchecked)
+    stream.is_plain_tcp()
 }
 
 /// Frames of about [`FRAME_FILL`] each.

@@ -43,7 +43,6 @@ use crate::rdb::encode::{self, StringWriter};
 use crate::rdb::{self, opcode};
 use crate::table::Keyed;
 use crate::value::room::Growable;
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::slot::Slot;
 use outlet::LOOK_EVERY_BYTES;
 use sections::Totals;
@@ -142,9 +141,7 @@ impl Engine {
 
     /// Gives the checkpoint under way somewhere to put what commands have it write, when memory is short.
     pub fn checkpoint_spill_to(&mut self, outlet: impl CheckpointOutlet + 'static) {
-        if let Some(checkpoint) = &mut self.space.checkpoint
-            && !bugs::active(Bug::LargeValueHeldTwice)
-        {
+        if let Some(checkpoint) = &mut self.space.checkpoint {
             checkpoint.strings.spill.outlet = Some(Box::new(outlet));
         }
     }

@@ -13,7 +13,6 @@ use crate::rdb::decode::{Decoder, Slice};
 use crate::rdb::encode::{self, length, plain_string};
 use crate::rdb::{self, opcode};
 use crate::script::{Flags, Function, Libraries};
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::WorkerId;
 use holdfast_proto::slot::Slot;
 use std::ops::RangeInclusive;
@@ -112,7 +111,7 @@ pub(super) fn write_head(engine: &Engine, out: &mut Vec<u8>) {
         section(FUNCTIONS, out, |out| write_registered(libraries, out));
     }
     libraries.write(out);
-    if !engine.migration.is_unused() && !bugs::active(Bug::MoveNotInCheckpoint) {
+    if !engine.migration.is_unused() {
         section(MIGRATION, out, |out| engine.migration.write(out));
     }
     section(WAITERS, out, |out| {

@@ -18,7 +18,6 @@ use crate::value::packed::Item;
 use crate::value::stream::log::{Log, Trim, TrimUntil};
 use crate::value::stream::{References, Stream, StreamId};
 use crate::value::{Aggregate, PACKED_MAX, ValueRef};
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::command::{self as table, CommandSpec, Group};
 use std::collections::BTreeMap;
 
@@ -66,7 +65,6 @@ fn rate_of(command: &str) -> Option<Rate> {
 /// What a call costs beside its arguments and its reply. Looks, and changes nothing.
 pub(crate) fn of(keys: &mut Keys<'_>, spec: &CommandSpec, args: &[&[u8]]) -> u64 {
     match spec.name {
-        _ if bugs::active(Bug::CommandsCostNothing) => return 0,
         "lcs" => return of_lcs(keys, args),
         "scan" if keys.level() >= 10 => return of_scan_step(args).min(keys.count() * 5),
         "lindex" | "lrange" | "lset" | "ltrim" if keys.level() >= 10 => {
@@ -405,7 +403,6 @@ pub(crate) fn of_lookups(
     limits: &EngineLimits,
 ) -> u64 {
     match spec.name {
-        _ if bugs::active(Bug::LookupsFreeForScripts) => 0,
         _ if names_ids(spec) => of_ids(keys, args, false),
         "xadd" | "xtrim" => of_trim(keys, spec, args, limits).unwrap_or(0),
         // Compressed, and made anew element by element.

@@ -10,7 +10,6 @@ use crate::rdb::{self, kind, payload};
 use crate::value::Value;
 use crate::value::list::{End, List};
 use crate::value::packed::{IntText, Item};
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::events::EventClasses;
 use std::io::{self, Cursor, Read};
 use std::sync::Arc;
@@ -111,15 +110,14 @@ fn join(ctx: &mut Ctx<'_>, key: &[u8], last: &[u8]) -> Result<(Value, usize), Co
     visit_pieces(ctx, key, |piece| check.add(piece))?;
     check.add(last);
     let body = check.end().map_err(payload_error)?;
-    let pieces: Box<dyn Iterator<Item = Vec<u8>>> =
-        if level < 21 || bugs::active(Bug::PiecesHeldTwice) {
-            Box::new(ctx.keys.list(key)?.into_iter().flat_map(List::iter).map(Item::to_vec))
-        } else if let Some((Value::List(mut list), _)) = ctx.keys.take(key) {
-            ctx.keys.notify(EventClasses::GENERIC, "del", key);
-            Box::new(std::iter::from_fn(move || list.pop(End::Front)))
-        } else {
-            Box::new(std::iter::empty())
-        };
+    let pieces: Box<dyn Iterator<Item = Vec<u8>>> = if level < 21 {
+        Box::new(ctx.keys.list(key)?.into_iter().flat_map(List::iter).map(Item::to_vec))
+    } else if let Some((Value::List(mut list), _)) = ctx.keys.take(key) {
+        ctx.keys.notify(EventClasses::GENERIC, "del", key);
+        Box::new(std::iter::from_fn(move || list.pop(End::Front)))
+    } else {
+        Box::new(std::iter::empty())
+    };
     let payload = Pieces { rest: pieces, present: Cursor::default() }.chain(last);
     let value = body.read(payload, ahead_ms, ctx.limits, level, room).map_err(payload_error)?;
     Ok((value, counted))
@@ -129,7 +127,7 @@ fn join(ctx: &mut Ctx<'_>, key: &[u8], last: &[u8]) -> Result<(Value, usize), Co
 fn unpack_room(ctx: &mut Ctx<'_>) -> usize {
     /// What a packed value may take in a file beyond what it counts.
     const PACKING_BYTES: usize = 1 << 20;
-    if ctx.keys.level() < 21 || bugs::active(Bug::PayloadBuiltFirst) {
+    if ctx.keys.level() < 21 {
         return usize::MAX;
     }
     ctx.keys.space().growth.room().saturating_add(PACKING_BYTES)

@@ -14,7 +14,6 @@ use crate::value::ValueRef;
 use crate::value::hash::Hash;
 use crate::value::packed::Item;
 use crate::value::pick::Candidates;
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::events::EventClasses;
 
 pub(super) const COMMANDS: &[Command] = &[
@@ -238,7 +237,7 @@ fn all(ctx: &mut Ctx<'_>, args: &[&[u8]], parts: Parts) -> CommandResult {
 
 /// Fields that are due are gone through until the primary has them deleted, and none is while a script runs.
 fn counts_due(ctx: &Ctx<'_>) -> bool {
-    ctx.keys.level() >= 28 && !bugs::active(Bug::DueFieldsFree)
+    ctx.keys.level() >= 28
 }
 
 fn hscan(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {

@@ -5,7 +5,6 @@ use super::{Command, CommandResult, Ctx, is_option};
 use crate::error::CommandError;
 use crate::growth;
 use crate::value::Value;
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::events::EventClasses;
 use holdfast_proto::slot::Slot;
 
@@ -134,7 +133,6 @@ fn copy_if_it_fits(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<Value, CommandError>
     if ctx.keys.space().growth.counts_copies() {
         let level = ctx.keys.level();
         let value = ctx.keys.peek_live(key).expect(SEEN).value();
-        let _early = bugs::active(Bug::CopiedBeforeCounted).then(|| value.to_value());
         let bytes = growth::of_copy(value, level, ctx.limits);
         ctx.keys.space().growth.add(bytes)?;
     }

@@ -11,7 +11,6 @@ use crate::value::list::{End, List};
 use crate::value::packed::{IntText, Item};
 use crate::value::{PACKED_MAX, Value, ValueRef};
 use foldhash::fast::FixedState;
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::events::EventClasses;
 use std::cmp::Ordering;
 use std::collections::HashSet;
@@ -98,7 +97,7 @@ impl Texts {
 
     /// Empty once they are too long together.
     fn keep(&mut self, text: &[u8]) -> Rc<[u8]> {
-        let known = self.kept.get(text).filter(|_| !bugs::active(Bug::ResultsGathered));
+        let known = self.kept.get(text);
         known.cloned().unwrap_or_else(|| {
             if !self.scratch.take(Item::Bytes(text)) {
                 return Rc::default();
@@ -395,7 +394,7 @@ fn store<'a>(
     let mut room = Some(growth::room_for_value(&mut ctx.keys, key, limits));
     let mut push = |text: &[u8]| {
         room = room.and_then(|room| room.checked_sub(text.len() + growth::ELEMENT));
-        if room.is_some() || bugs::active(Bug::ResultsGathered) {
+        if room.is_some() {
             list.push(End::Back, text, limits);
         }
     };

@@ -10,7 +10,6 @@ use crate::overhead;
 use crate::value::Value;
 use crate::value::stream::StreamId;
 use crate::value::stream::group::{Group, Pending};
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::events::EventClasses;
 
 pub(super) const COMMANDS: &[Command] = &[
@@ -521,7 +520,7 @@ fn xautoclaim(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     ctx.reply.array(gone.len());
     gone.into_iter().for_each(|id| ctx.reply.stream_id(id));
     drop(group);
-    if level >= 17 && !bugs::active(Bug::LookupsFreeForScripts) {
+    if level >= 17 {
         ctx.keys.charge_bytes(2 * passed);
     }
     ctx.keys.account(args[1]);

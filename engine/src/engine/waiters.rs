@@ -8,7 +8,6 @@ use crate::outcome::Outcomes;
 use crate::reply::{REPLY_BYTES_MAX, Reply, TOO_LONG};
 use crate::value::ValueRef;
 use crate::value::stream::group::Groups;
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::frame::{AnswerStatus, UnblockReason};
 use holdfast_proto::ids::WorkerId;
 use holdfast_proto::slot::Slot;
@@ -77,7 +76,7 @@ impl Engine {
                 let is_due = |at: Option<u64>| at.is_some_and(|at| at <= self.time_ms);
                 let over = request.is_some_and(|request| request.is_over(self.time_ms));
                 if !over && is_due(request.and_then(|request| request.look_again_ms)) {
-                    if self.space.level < 22 || bugs::active(Bug::AllOfKeyLookAgain) {
+                    if self.space.level < 22 {
                         self.space.waiters.look_again(order);
                     } else {
                         self.look_again_with_others(order, name);
@@ -149,7 +148,7 @@ impl Engine {
         position: &mut u32,
         out: &mut Outcomes,
     ) {
-        let is_bounded = self.space.level >= 23 && !bugs::active(Bug::WaitersClaimAll);
+        let is_bounded = self.space.level >= 23;
         let claims_left = is_bounded.then_some(CLAIMED_BYTES_MAX);
         let turn = &mut Turn { seed, index, replied: 0, claims_left, looks: 0 };
         for db in self.space.waiters.take_replaced() {
@@ -257,11 +256,9 @@ impl Engine {
         if waiter.suspended || (Some(wanted) != kind && wanted != BlockKind::StreamGroup) {
             return false;
         }
-        if self.space.level >= 25 && !bugs::active(Bug::WaitersServedAtOnce) {
+        if self.space.level >= 25 {
             // It would take its element, and its reply might not be held.
-            let is_late = turn.looks > LOOKS_MAX
-                && self.space.level >= 28
-                && !bugs::active(Bug::WaitersRunInCircles);
+            let is_late = turn.looks > LOOKS_MAX && self.space.level >= 28;
             if is_late || !self.space.scripting.queue.may_serve() {
                 self.space.waiters.leave_over(order);
                 return true;
@@ -314,9 +311,7 @@ impl Engine {
         (self.space.waiters.claims_left, self.space.waiters.passed) = (turn.claims_left, 0);
         let request = self.execute_command(place, &waiter.command, &mut out.buf);
         turn.claims_left = self.space.waiters.claims_left.take();
-        if !bugs::active(Bug::WideEntriesFreeForWaiters) {
-            turn.looks += self.space.waiters.passed / ELEMENTS_PER_LOOK;
-        }
+        turn.looks += self.space.waiters.passed / ELEMENTS_PER_LOOK;
         request
     }
 

@@ -10,7 +10,6 @@ use crate::table::Keyed;
 use crate::value::bounds::NEVER;
 use crate::value::hash::Hash;
 use crate::value::packed::Item;
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::events::EventClasses;
 use holdfast_proto::slot::Slot;
 use std::cell::Cell;
@@ -149,7 +148,7 @@ impl Keys<'_> {
     /// Deletes those of a command's fields that are due; `true` if any was. Below level 28 a name that is as long as
     /// an abbreviation is taken for one.
     pub(crate) fn forget_due(&mut self, key: &[u8], fields: &[&[u8]]) -> bool {
-        let are_abbreviated = self.space.level < 28 || bugs::active(Bug::NameTakenForAbbreviation);
+        let are_abbreviated = self.space.level < 28;
         self.forget_named(key, fields, are_abbreviated)
     }
 

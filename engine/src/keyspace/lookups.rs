@@ -8,7 +8,6 @@ use super::{Keys, Keyspace};
 use crate::config::EngineLimits;
 use crate::entry::Entry;
 use crate::value::{PACKED_LOOKUPS_MAX, PACKED_MAX, Value, ValueRef};
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::slot::Slot;
 use std::collections::BTreeMap;
 
@@ -65,9 +64,6 @@ impl Extent {
 
     fn widen(self, limits: &EngineLimits) -> EngineLimits {
         let mut wide = limits.clone();
-        if bugs::active(Bug::RepackedByLoweredLimits) {
-            return wide;
-        }
         for (entries, value) in [
             (&mut wide.hash_max_listpack_entries, &mut wide.hash_max_listpack_value),
             (&mut wide.set_max_listpack_entries, &mut wide.set_max_listpack_value),
@@ -83,9 +79,7 @@ impl Extent {
 impl Lookups {
     /// A value has got another name, or database.
     pub(crate) fn follow(&mut self, from: (u16, &[u8]), to: (u16, &[u8])) {
-        if let Some(extent) = self.unpacked.get_mut(&from.0).and_then(|keys| keys.remove(from.1))
-            && !bugs::active(Bug::RenamedValuesStayTables)
-        {
+        if let Some(extent) = self.unpacked.get_mut(&from.0).and_then(|keys| keys.remove(from.1)) {
             self.unpacked.entry(to.0).or_default().insert(to.1.into(), extent);
         }
     }
@@ -129,7 +123,7 @@ impl Keys<'_> {
             _ => false,
         };
         let len = len_if_small(entry, limits).filter(|_| is_table);
-        if len.is_some() && has_copied_many && !bugs::active(Bug::SmallTablesCopiedAsTables) {
+        if len.is_some() && has_copied_many {
             return Some(value.made_anew(limits));
         }
         let copy = value.to_value();
@@ -139,9 +133,6 @@ impl Keys<'_> {
 
     #[cold]
     fn note_lookups(&mut self, key: &[u8], count: usize) {
-        if bugs::active(Bug::PackedValuesStayPacked) {
-            return;
-        }
         self.space.lookups.is_wide = count > FREE;
         // Integers are searched by halving.
         let is_slow = |value: ValueRef<'_>| match value {

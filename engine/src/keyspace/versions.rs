@@ -7,7 +7,6 @@
 use super::Keyspace;
 use crate::hash;
 use crate::lookahead::prefetch;
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::frame::Watch;
 
 pub(crate) const WATCH_COUNTERS: usize = 1 << 16;
@@ -75,7 +74,7 @@ impl Keyspace {
     pub(crate) fn watch(&self, db: u16, key: &[u8]) -> Watch {
         let counters = Counters::of(db, hash::hash(self.seed, key));
         let first = self.versions[counters.first()];
-        if self.level < PAIRS_LEVEL || bugs::active(Bug::OneWatchCounter) {
+        if self.level < PAIRS_LEVEL {
             return Watch { index: counters.first() as u32, version: first };
         }
         let second = self.versions[counters.second()];

@@ -9,7 +9,6 @@ use crate::hash;
 use crate::keyspace::{Db, Keyspace};
 use crate::table::Keyed;
 use bytes::Bytes;
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::slot::Slot;
 use holdfast_proto::v1;
 use std::collections::btree_map::Entry::{Occupied, Vacant};
@@ -170,8 +169,7 @@ impl Export {
     /// Before a key of `data`, which is database `db`, changes.
     #[cold]
     pub(crate) fn note(&mut self, db: u16, data: &Db, key: &[u8], change: Change) {
-        if !self.selection.contains(db, key) || self.is_overrun() || bugs::active(Bug::TailNotSent)
-        {
+        if !self.selection.contains(db, key) || self.is_overrun() {
             return;
         }
         let name = (db, key.into());
@@ -253,10 +251,7 @@ impl Export {
                 continue;
             }
             let end = self.offset + self.writer.bytes.len() as u64;
-            if end >= 2 * *self.first_pass.get_or_insert(end)
-                && !is_frozen
-                && !bugs::active(Bug::BusyValueResent)
-            {
+            if end >= 2 * *self.first_pass.get_or_insert(end) && !is_frozen {
                 return;
             }
             let Some(((db, key), owed)) = self.changed.pop_first() else { return };
@@ -264,7 +259,6 @@ impl Export {
             if owed.again
                 && !is_frozen
                 && entry.is_some_and(|it| it.own_memory() + it.accounted() >= LARGE_BYTES)
-                && !bugs::active(Bug::BusyValueResent)
             {
                 self.busy.insert((db, key));
                 continue;
@@ -319,10 +313,10 @@ impl Export {
         }
         // Or the first write of such a worker could be executed again.
         engine.lanes.retired().for_each(|workers| self.writer.retired(workers));
-        for slot in self.of.slots().filter(|_| !bugs::active(Bug::LanesLeftBehind)) {
+        for slot in self.of.slots() {
             engine.lanes.of_slot(slot).iter().for_each(|lane| self.writer.lane(slot, lane));
         }
-        for waiter in frozen.waiters.iter().filter(|_| !bugs::active(Bug::WaitersLeftBehind)) {
+        for waiter in frozen.waiters.iter() {
             self.writer.waiter(waiter);
         }
         self.ended = true;

@@ -2,7 +2,6 @@
 
 use super::Migration;
 use crate::engine::Engine;
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::command::{self, flag};
 use holdfast_proto::frame::{ReadHeader, ReadOp, RecordHeader, RecordOp, flags};
 use holdfast_proto::migration::unstamp;
@@ -26,10 +25,7 @@ impl Engine {
     #[inline]
     pub fn gate_of_slot(&self, slot: Slot) -> Gate {
         let Migration { owned, frozen, import, .. } = &self.migration;
-        let leaves = frozen.as_ref().is_some_and(|frozen| {
-            let thawed = bugs::active(Bug::TimerThaws) && self.time_ms > frozen.at_ms + 200;
-            frozen.of.contains(slot) && !thawed && !bugs::active(Bug::FrozenSlotServes)
-        });
+        let leaves = frozen.as_ref().is_some_and(|frozen| frozen.of.contains(slot));
         if leaves || import.as_ref().is_some_and(|import| import.of.contains(slot)) {
             Gate::Later
         } else if owned.contains(slot) {

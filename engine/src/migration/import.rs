@@ -11,7 +11,6 @@ use crate::entry::Deadline;
 use crate::outcome::Outcomes;
 use crate::script::{Function, Libraries};
 use crate::table::Keyed;
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::WorkerId;
 use holdfast_proto::v1;
 use std::collections::BTreeMap;
@@ -171,10 +170,6 @@ impl Engine {
             return Err(MoveError::Malformed);
         }
         import.sealed = piece.last;
-        if import.sealed && bugs::active(Bug::ActivateBeforeCommit) {
-            self.install(import, &mut Outcomes::new());
-            return Ok(());
-        }
         self.migration.import = Some(import);
         Ok(())
     }

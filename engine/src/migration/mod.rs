@@ -21,7 +21,6 @@ pub use gate::Gate;
 
 use crate::blocking::Waiter;
 use crate::keyspace::{Db, Keyspace};
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::migration::{RULES_LEVEL, SlotSet, slots};
 use holdfast_proto::placement::Placement;
 use holdfast_proto::slot::Slot;
@@ -153,7 +152,7 @@ impl Selection {
 
 impl Migration {
     fn note_rules(&mut self, level: u16, of: &Selection) {
-        if level >= RULES_LEVEL && !bugs::active(Bug::RulesUnknown) {
+        if level >= RULES_LEVEL {
             self.rules = Some(of.rules.clone());
         }
     }

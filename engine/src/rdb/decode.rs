@@ -2,7 +2,6 @@
 
 use super::{Error, STRING_LEN_MAX, crc64, lzf};
 use crate::value::packed;
-use holdfast_proto::bugs::{self, Bug};
 use std::borrow::Cow;
 use std::io::Read;
 
@@ -115,7 +114,7 @@ impl<R: Read> Source for Stream<R> {
     }
 
     fn take_owned(&mut self, len: usize) -> Result<Vec<u8>, Error> {
-        if len <= KEPT_LEN || bugs::active(Bug::LongStringLoadedTwice) {
+        if len <= KEPT_LEN {
             return self.take(len).map(<[u8]>::to_vec);
         }
         self.fill(len)?;

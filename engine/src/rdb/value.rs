@@ -19,7 +19,6 @@ use crate::value::seen::Seen;
 use crate::value::set::Set;
 use crate::value::zset::{Inserted, ZSet};
 use crate::value::{Value, ValueRef};
-use holdfast_proto::bugs::{self, Bug};
 use std::borrow::Cow;
 use std::ops::Range;
 
@@ -279,7 +278,7 @@ pub(crate) fn read_own<S: Source>(
     };
     let entries = match stored {
         Stored::Table => 0,
-        Stored::Packed if !bugs::active(Bug::PackedLoadedAsTables) => crate::value::PACKED_MAX,
+        Stored::Packed => crate::value::PACKED_MAX,
         _ => return read(kind, input, limits),
     };
     let limits = EngineLimits {
@@ -292,7 +291,7 @@ pub(crate) fn read_own<S: Source>(
         zset_max_listpack_value: usize::MAX,
         ..limits.clone()
     };
-    if kind == kind::SET && entries > 0 && !bugs::active(Bug::LoadedValuesSwell) {
+    if kind == kind::SET && entries > 0 {
         // As an intset each number would take as much as the largest.
         let set = read_set(Set::packed(), kind, input, &limits)?;
         return if set.is_empty() { Err(EMPTY) } else { Ok(Value::Set(set)) };

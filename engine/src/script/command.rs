@@ -13,7 +13,6 @@ use crate::command::{Command, CommandResult, Ctx, is_option};
 use crate::config::SCRIPT_MEMORY_MAX;
 use crate::error::CommandError;
 use crate::num::int_arg;
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::{sha1, text};
 use std::sync::Arc;
 
@@ -73,9 +72,7 @@ fn run_script(
         // It would push keys out: for a user who may only read, or with no bound but that of a command.
         let is_passing = (read_only || body.len() > EVALUATED_BYTES_MAX) && ctx.keys.level() >= 10;
         if ctx.keys.clock().apply && !is_passing {
-            let is_short = ctx.out_of_memory
-                && ctx.keys.level() >= 24
-                && !bugs::active(Bug::EvaluatedBeyondLimit);
+            let is_short = ctx.out_of_memory && ctx.keys.level() >= 24;
             let cache = &mut ctx.keys.space().scripting.cache;
             cache.insert(body, false);
             if is_short {
@@ -300,7 +297,7 @@ fn load_library(ctx: &mut Ctx<'_>, code: &[u8], replace: bool) -> Result<Vec<u8>
     let (name, functions) =
         space.scripting.register_library(code, replace, level, memory_max).map_err(error)?;
     // A loop of a hundred bytes can register megabytes, which nobody has seen before the log.
-    if level >= 16 && !bugs::active(Bug::RegistrationsFree) {
+    if level >= 16 {
         let memory = |functions: &[Function]| functions.iter().map(Function::memory).sum::<usize>();
         let freed = space.scripting.libraries.get(&name).map_or(0, |it| memory(&it.functions));
         space.growth.add(memory(&functions).saturating_sub(freed))?;

@@ -13,7 +13,6 @@ use crate::growth::OUT_OF_MEMORY;
 use crate::keyspace::{Clock, Keyspace};
 use crate::random::Rng;
 use crate::reply::{REPLY_BYTES_MAX, Reply, TOO_LONG};
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::command::{self as table, CommandSpec, flag};
 use holdfast_proto::placement::Placement;
 use holdfast_proto::resp::encode;
@@ -293,7 +292,7 @@ impl Host {
         let mut keys = space.keys(self.db, clock);
         let mut of_shape =
             if meter.level() >= 7 { cost::of_shape(&mut keys, spec, args) } else { 0 };
-        if meter.level() >= 14 && !bugs::active(Bug::PackedValuesFree) {
+        if meter.level() >= 14 {
             of_shape += cost::of_packed(&mut keys, spec, args, &self.limits);
         }
         if meter.level() >= 17 {
@@ -302,7 +301,7 @@ impl Host {
         if meter.charge(cost::of(&mut keys, spec, args) + of_shape).is_err() {
             return Err(refused("script stopped"));
         }
-        let is_bounded = meter.level() >= 21 && !bugs::active(Bug::ResultsGathered);
+        let is_bounded = meter.level() >= 21;
         let room = if is_bounded { self.limits.script_memory_max } else { REPLY_BYTES_MAX };
         let mut ctx = Ctx {
             keys,

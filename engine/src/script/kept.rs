@@ -1,7 +1,6 @@
 //! What the interpreters of a process keep between scripts. `maxmemory` does not count it, a node may have dozens, and
 //! libraries go to all of them. Nothing that a script sees depends on it.
 
-use holdfast_proto::bugs::{self, Bug};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// Bytes of compiled code. The memory is the process's, so this is too.
@@ -71,7 +70,6 @@ impl Kept {
         let refusals = REFUSALS.load(Ordering::Relaxed);
         let before = self.idle_since.replace(refusals);
         before.is_some_and(|before| before != refusals || !self.has_room(is_slow, bounds))
-            && !bugs::active(Bug::IdleCodeStays)
     }
 }
 

@@ -5,7 +5,6 @@
 
 use super::trial::Turns;
 use super::vm::Raised;
-use holdfast_proto::bugs::{self, Bug};
 use mlua::{Lua, Table};
 use std::ffi::{CStr, c_char, c_int, c_uint, c_void};
 use std::ptr::{NonNull, null_mut};
@@ -18,9 +17,6 @@ const NAME_LEN: usize = 60;
 const OUT_OF_WORK: u8 = 1;
 const OUT_OF_MEMORY: u8 = 2;
 const ORDERED: u8 = 3;
-/// `LUA_BUGUNPACK` and the following.
-const BUGS: [(Bug, u8); 3] =
-    [(Bug::UnpackOverflows, 1), (Bug::BindingStackShort, 2), (Bug::GarbageCounts, 3)];
 
 /// What compiling has taken, the same on all replicas. A part is about [`Parts::BYTES`] bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,7 +57,6 @@ struct Raw {
     bulk: usize,
     level: u16,
     unseen: u8,
-    bug: u8,
 }
 
 unsafe extern "C" {
@@ -132,10 +127,6 @@ impl Meter {
         unsafe { lua.exec_raw::<()>((), |state| main = state)? };
         // SAFETY: the meter is part of the interpreter's global state and never null.
         let raw = unsafe { NonNull::new_unchecked(lua_meter(main)) };
-        if let Some((_, number)) = BUGS.into_iter().find(|(bug, _)| bugs::active(*bug)) {
-            // SAFETY: as above; nothing else has the interpreter yet.
-            unsafe { (*raw.as_ptr()).bug = number };
-        }
         Ok(Arc::new(Self { raw, state: main, budget: AtomicU64::new(0) }))
     }
 

@@ -47,7 +47,6 @@ mod vm;
 
 use crate::level::spec_for_keys;
 use holdfast_proto::acl;
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::command::CommandSpec;
 use holdfast_proto::frame::push::Denied;
 use holdfast_proto::placement::Placement;
@@ -229,7 +228,7 @@ impl Scripting {
         let used = if logged && level >= 10 { self.queue.of_record } else { 0 };
         let (budget, turns) = (self.budget.saturating_sub(used), self.turns.take());
         let busy = turns.as_ref().map_or_else(|| self.busy.clone(), |turns| Some(turns.busy()));
-        let is_tried = logged && !self.whole && !bugs::active(Bug::ScriptsNotTried);
+        let is_tried = logged && !self.whole;
         let promised = if is_tried { budget.saturating_sub(FIRST) } else { 0 };
         Bounds { budget, promised, busy, turns }
     }
@@ -311,8 +310,7 @@ impl Scripting {
 
     /// What a script has left goes at once: the next one may never come.
     fn put_vm_back(&mut self, mut vm: Box<vm::Vm>) {
-        let is_bounded = !bugs::active(Bug::EachInterpreterKeepsMuch);
-        self.vm = vm.tidy(if is_bounded { self.bounds.share } else { usize::MAX }).then_some(vm);
+        self.vm = vm.tidy(self.bounds.share).then_some(vm);
         self.has_run = true;
     }
 

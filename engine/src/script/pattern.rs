@@ -3,7 +3,6 @@
 
 use super::meter::Meter;
 use super::vm::Raised;
-use holdfast_proto::bugs::{self, Bug};
 
 /// Captures of a pattern.
 const CAPTURES_MAX: usize = 32;
@@ -115,9 +114,7 @@ impl<'a> Matcher<'a> {
         if self.steps >= STEPS_CHARGED {
             self.steps = 0;
             let cost = STEPS_CHARGED / STEPS_PER_INSTRUCTION;
-            if !bugs::active(Bug::MatchingIsFree) {
-                self.meter.charge(cost).map_err(Problem::Stopped)?;
-            }
+            self.meter.charge(cost).map_err(Problem::Stopped)?;
         }
         Ok(())
     }

@@ -10,7 +10,6 @@
 
 use super::trial::FIRST;
 use crate::record_kinds::{may_reply_long, may_run_script};
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::frame::RecordOp;
 
 /// Of what one script may do, if that is less than [`FIRST`].
@@ -94,7 +93,7 @@ impl Queue {
     /// Whether the reply of the present transaction, which is so long, is held until the entry ends.
     pub(crate) fn holds_reply(&mut self, bytes: usize) -> bool {
         if self.differs && bytes > LONG_REPLY_BYTES {
-            if self.uncounted > UNCOUNTED_BYTES_MAX && !bugs::active(Bug::UncountedRepliesPileUp) {
+            if self.uncounted > UNCOUNTED_BYTES_MAX {
                 return false;
             }
             self.uncounted += bytes;

@@ -9,7 +9,6 @@ use super::library;
 use super::meter::{self, Meter, Parts, Stop};
 use super::trial::{self, Turns};
 use crate::config::SCRIPT_MEMORY_MAX;
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::text;
 use mlua::chunk::ChunkMode;
 use mlua::{Error, Function, Lua, LuaOptions, MultiValue, StdLib, Table, Value};
@@ -313,8 +312,7 @@ impl Vm {
         self.compile(sha, code, LIBRARY_SOURCE)
             .map_err(|text| format!("Error compiling function: {text}"))?;
         super::json::reset(&self.shared.json);
-        let is_bounded =
-            self.shared.meter.level() >= 21 && !bugs::active(Bug::LibraryHoldsAnything);
+        let is_bounded = self.shared.meter.level() >= 21;
         let memory = if is_bounded { memory_to_load(code.len()) } else { SCRIPT_MEMORY_MAX };
         self.shared.meter.begin(budget, memory, None, None);
         self.shared.host().registering_room = room;
@@ -365,16 +363,12 @@ impl Vm {
     /// For so many bytes of code. An instruction or upvalue is one part, a constant 4, a function 24. A table of digits
     /// has one for every two bytes, nested functions have eight for each.
     fn parts_max(&self, code_len: usize) -> Parts {
-        let bound = |level, bug, parts| {
-            if self.shared.meter.level() >= level && !bugs::active(bug) {
-                parts
-            } else {
-                usize::MAX
-            }
+        let bound = |level, parts| {
+            if self.shared.meter.level() >= level { parts } else { usize::MAX }
         };
         Parts {
-            emitted: bound(29, Bug::AnyDensity, (1 << 16) + code_len),
-            held: bound(30, Bug::CompilerHoldsAnything, self.memory_max / Parts::BYTES),
+            emitted: bound(29, (1 << 16) + code_len),
+            held: bound(30, self.memory_max / Parts::BYTES),
         }
     }
 
@@ -430,8 +424,7 @@ impl Vm {
         self.compiled.insert(*sha, (place, parts));
         self.compiled_work += COMPILE_BUDGET - left;
         self.compiled_len += code.len();
-        self.compiled_parts +=
-            if bugs::active(Bug::DenseScriptsPileUp) { 0 } else { parts.lasting() };
+        self.compiled_parts += parts.lasting();
         self.lasting_memory += self.lua.used_memory().saturating_sub(memory);
         Ok(function)
     }

@@ -4,7 +4,6 @@
 //! a boxed slice one more; the length prefix is the one that the listpack format has anyway.
 
 use crate::memory;
-use holdfast_proto::bugs::{self, Bug};
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error, realloc};
 use std::ops::{Deref, DerefMut};
 use std::ptr::NonNull;
@@ -73,9 +72,7 @@ impl Blob {
         if old.size() == new.size() {
             return;
         }
-        let moves = new.size() < old.size()
-            && new.size() <= MOVED_BYTES_MAX
-            && !bugs::active(Bug::ShrunkValueStays);
+        let moves = new.size() < old.size() && new.size() <= MOVED_BYTES_MAX;
         // SAFETY: allocated with `old` (the capacity is a function of the length), which is larger than what is
         // copied; fresh bytes are zeroed so that the whole capacity is always initialised.
         unsafe {

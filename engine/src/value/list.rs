@@ -6,7 +6,6 @@ use super::packed::{IntText, Item, Packed};
 use crate::config::{EngineLimits, LIST_ENTRIES_MAX};
 use crate::digest::Digest;
 use crate::memory::allocated;
-use holdfast_proto::bugs::{self, Bug};
 use std::collections::VecDeque;
 
 /// Neighbours that are no longer than this together become one node.
@@ -101,7 +100,7 @@ impl List {
             let nodes = self.nodes_mut();
             let last = nodes.nodes.len() - 1;
             let joined_len = nodes.nodes[last].packed.byte_len() + packed.byte_len();
-            if last > 0 && joined_len <= JOINED_BYTES_MAX && !bugs::active(Bug::ShortNodesKept) {
+            if last > 0 && joined_len <= JOINED_BYTES_MAX {
                 nodes.change(last, |node| node.append(&packed));
             } else {
                 nodes.insert_node(last + 1, packed);

@@ -4,8 +4,6 @@
 //! predicate to every search (as in `slice::partition_point`). A skip list as in Redis would cost
 //! about 48 bytes per element more than its key, this costs about 6.
 
-use holdfast_proto::bugs::{self, Bug};
-
 /// Keys per leaf and children per inner node. A leaf of 16-byte keys is 1 KiB: an insertion moves
 /// half of that at most, and a search touches five or six cache lines of it.
 const FANOUT: usize = 64;
@@ -258,7 +256,7 @@ impl<K: Copy> Node<K> {
             Self::Leaf(keys) => {
                 let key = keys.remove(rank);
                 // The same pending entries can be claimed by one consumer after the other, also while memory is short.
-                if keys.len() <= keys.capacity() / 4 && !bugs::active(Bug::LeavesKeepTheirRoom) {
+                if keys.len() <= keys.capacity() / 4 {
                     keys.shrink_to(2 * keys.len());
                 }
                 key

@@ -3,8 +3,6 @@
 //! It goes by the length alone. A replica that has loaded a value without any then takes no more for a write than the one that
 //! let it in; if it doubled the value, the replay of a write that cost nothing could kill it at each start.
 
-use holdfast_proto::bugs::{self, Bug};
-
 /// How a string lies in memory that was changed in place. A checkpoint says so, and it is loaded alike. Otherwise the replay of
 /// a record that has changed many would move them all, and leave as many holes, within one entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,7 +15,7 @@ pub(crate) enum Growable {
 
 /// Before a string grows to `len` bytes. Its spare room counts towards `maxmemory`, so it is not doubled.
 pub(crate) fn make_room(bytes: &mut Vec<u8>, len: usize) {
-    if len <= bytes.capacity() || bugs::active(Bug::LongStringsDouble) {
+    if len <= bytes.capacity() {
         return;
     }
     // One that is made at a stroke may never grow again.

@@ -3,7 +3,6 @@
 //! On its way through the log a value is held several times: in its entry, for the disk, for each follower, and as data. That does
 //! not show at once, so what was let in lately counts as taken.
 
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::WorkerId;
 use holdfast_proto::slot::Slot;
 use std::collections::VecDeque;
@@ -68,11 +67,8 @@ impl LongWrites {
             such.map(|(_, bytes)| bytes).sum()
         };
         let (needed, coming, shown) = (bytes * COPIES, sum(false), sum(true));
-        let there =
-            if bugs::active(Bug::LongWritesBeyondFollower) { u64::MAX } else { left.at_followers };
-        if bugs::active(Bug::LongWritesBeyondNode) {
-            Admission::Now
-        } else if needed > there.min(left.here + coming + shown) {
+        let there = left.at_followers;
+        if needed > there.min(left.here + coming + shown) {
             Admission::Never
         } else if needed + coming > there.min(left.here) || self.first.is_some() {
             self.first.get_or_insert((name, now));

@@ -8,7 +8,6 @@ use super::{growth_bytes_max, limit_bytes};
 use crate::lock::lock;
 use crate::shard_shared::ShardShared;
 use holdfast_platform::{clock, memory};
-use holdfast_proto::bugs::{self, Bug};
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -45,10 +44,8 @@ thread_local! {
 
 /// The calling thread works for this shard alone, and may wait. Its records have `share_bytes` that are not counted.
 pub(crate) fn take_part(shard: &Arc<ShardShared>, share_bytes: usize) {
-    if !bugs::active(Bug::SurgesAllAtOnce) {
-        SHARD.with_borrow_mut(|own| _ = own.get_or_insert_with(|| Arc::clone(shard)));
-        FIRST_ALLOWANCE.set(share_bytes.clamp(STEP_BYTES as usize, UNCOUNTED as usize) as isize);
-    }
+    SHARD.with_borrow_mut(|own| _ = own.get_or_insert_with(|| Arc::clone(shard)));
+    FIRST_ALLOWANCE.set(share_bytes.clamp(STEP_BYTES as usize, UNCOUNTED as usize) as isize);
 }
 
 /// For as long as it lives, so many bytes wait in a link or are being written: they are about to be free.

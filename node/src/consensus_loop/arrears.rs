@@ -5,7 +5,6 @@
 //! what they hold together, and keep to their shares while that is much.
 
 use crate::core::hosting::QUEUES_PART;
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::LogIndex;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -27,11 +26,7 @@ const BYTES_MIN: usize = 4 << 20;
 /// How many of the `entries` within which a decision would come are taken for its sake. Near the limit of its memory a node would be
 /// killed for one that may never come, and all followers of a slow script with it.
 pub(super) fn decided_within(entries: u64, is_near_limit: bool, is_decided: bool) -> u64 {
-    if is_near_limit && !is_decided && !bugs::active(Bug::SlowFollowerTakesAll) {
-        0
-    } else {
-        entries
-    }
+    if is_near_limit && !is_decided { 0 } else { entries }
 }
 
 pub(crate) struct Arrears {
@@ -103,7 +98,6 @@ impl Arrears {
 
     fn is_node_full(&self) -> bool {
         self.of_node.load(Ordering::Relaxed) > self.of_node_max
-            && !bugs::active(Bug::ArrearsOfEachAlone)
     }
 
     /// Whether a primary is to wait for its executor: it could keep the node full for as long as clients write.
@@ -169,7 +163,6 @@ impl Arrears {
         let is_stuck = now >= self.progress.1.max(self.excused) + STUCK_AFTER;
         let stuck_bytes_max = STUCK_BYTES_MAX.min(STUCK_SHARES * self.share_bytes);
         let (bytes_max, entries_min) = match is_stuck {
-            _ if bugs::active(Bug::ArrearsOfAnyMachine) => (STUCK_BYTES_MAX, decided_within),
             true if decided_within > 0 => (stuck_bytes_max, decided_within),
             _ if self.must_wait(now) => {
                 return self.bytes + self.unwritten_bytes + more_bytes > self.share_bytes;

@@ -28,7 +28,6 @@ use holdfast_consensus::{Committed, Outputs, ProposeError, Recovery, Replica, Ro
 use holdfast_platform::clock;
 use holdfast_platform::faults::{self, Point};
 use holdfast_platform::room::Room;
-use holdfast_proto::bugs;
 use holdfast_proto::frame::{
     AnswerStatus, BATCH_HEADER_LEN, BatchHeader, Response, is_durable, sets_aside,
 };
@@ -270,7 +269,7 @@ impl Group {
         let heard = (message.reached > 0).then(|| Heard::of(&message));
         // A replay comes to its next part only when the last ones are applied.
         if message.settled > 0 && term >= self.term && !self.replica.is_replaying() {
-            let serves = message.kind == APPEND && !bugs::active(bugs::Bug::AllTryAtOnce);
+            let serves = message.kind == APPEND;
             self.trail.hear(now, term, LogIndex(message.settled), serves);
             if let Some(decision) = message.entries.iter().rfind(|entry| sets_aside(&entry.data)) {
                 self.trail.expect_decision(LogIndex(decision.index));
@@ -524,11 +523,6 @@ impl Group {
             faults::reach(Point::BeforePropose);
             match self.replica.propose(now, entry.clone()) {
                 Ok((_, index)) => {
-                    if bugs::active(bugs::Bug::ReplyBeforeCommit) {
-                        let records = &entry[BATCH_HEADER_LEN..];
-                        let reply = AnswerStatus::Reply;
-                        answer_chunk(&mut shell.replies, records, reply, b":1\r\n");
-                    }
                     self.in_flight.push_back((index, entry));
                 }
                 Err(
@@ -571,11 +565,7 @@ impl Group {
         if self.pending.is_empty() {
             return None;
         }
-        let time_ms = if bugs::active(bugs::Bug::TimeGoesBack) {
-            clock::wall_ms()
-        } else {
-            self.clock.stamp(now)
-        };
+        let time_ms = self.clock.stamp(now);
         // Another primary may have known of a higher one already.
         let level = shell.level.max(self.handle.shared.level());
         let (seed, grow_to) =

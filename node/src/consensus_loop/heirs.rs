@@ -1,6 +1,5 @@
 //! What a primary knows of its followers beside their logs: which of them could not take over, or should not, and what memory they have.
 
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::RaftId;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -46,7 +45,7 @@ impl Heirs {
     pub(super) fn is_one_needed(&mut self, now: Duration, leads_and_loads: bool) -> bool {
         let at = self.hand_over_at.unwrap_or(now + LOADS_FOR);
         self.hand_over_at = leads_and_loads.then_some(at);
-        leads_and_loads && now >= at && !bugs::active(Bug::LoadingPrimaryStays)
+        leads_and_loads && now >= at
     }
 
     pub(super) fn note_hand_over(&mut self, now: Duration) {
@@ -54,9 +53,7 @@ impl Heirs {
     }
 
     pub(super) fn pass_over(&mut self, outvoted: Vec<RaftId>) {
-        if !bugs::active(Bug::OutvotedInherits) {
-            self.outvoted = outvoted;
-        }
+        self.outvoted = outvoted;
     }
 
     pub(super) fn loads(&self, follower: RaftId) -> bool {

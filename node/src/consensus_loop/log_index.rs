@@ -4,7 +4,6 @@
 //! So while that index is large for its node, the replicas that have more than their share of it shorten their logs.
 
 use crate::core::hosting::QUEUES_PART;
-use holdfast_proto::bugs::{self, Bug};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -69,7 +68,7 @@ impl Drop for EntryCount {
 
 /// Whether so many entries are too many for a node.
 pub(super) fn are_many(of_all: u64, memory_bytes: u64) -> bool {
-    of_all * ENTRY_BYTES > memory_bytes / QUEUES_PART && !bugs::active(Bug::LogIndexUnbounded)
+    of_all * ENTRY_BYTES > memory_bytes / QUEUES_PART
 }
 
 impl Extent {

@@ -33,7 +33,6 @@ use holdfast_consensus::transport::{TransportEvents, TransportHandle};
 use holdfast_consensus::{LogWrite, Outputs};
 use holdfast_platform::ticks::{BEAT, Ticks};
 use holdfast_platform::{clock, faults};
-use holdfast_proto::bugs;
 use holdfast_proto::ids::{NodeId, RaftId, ShardId};
 use holdfast_proto::ranges::Ranges;
 use holdfast_proto::v1;
@@ -222,15 +221,10 @@ impl Turn for ConsensusLoop {
         // After all that waited was heard: a process that was paused must not take the time for
         // silence of the leader.
         let at = clock::instant();
-        let late = at.saturating_duration_since(self.ticks.due());
-        let burst = bugs::active(bugs::Bug::TickBurst);
-        let missed = if burst { late.as_millis() / TICK.as_millis() } else { 0 };
         let ticks = self.ticks.take(at);
         for group in self.groups.values_mut() {
             if ticks > 0 {
-                for _ in 0..=missed {
-                    group.tick(now, &self.shell, &self.retired);
-                }
+                group.tick(now, &self.shell, &self.retired);
                 (1..ticks).for_each(|_| group.replica.make_up_tick(now));
             }
             group.go_on(now, &mut self.shell, &mut self.outputs);

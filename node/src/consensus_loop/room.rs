@@ -9,7 +9,6 @@ use crate::records::{InternalRecord, without_commands};
 use bytes::Bytes;
 use holdfast_consensus::PeerProgress;
 use holdfast_platform::room::{Lack, Room};
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::frame::{FRAME_LEN_MAX, Response};
 use holdfast_proto::ids::{LogIndex, RaftId, Term};
 use holdfast_proto::v1;
@@ -103,8 +102,7 @@ fn is_quorum(
         let counted = peers.iter().filter(|peer| voters.contains(&peer.raft_id.0) && counts(peer));
         voters.is_empty() || counted.count() > voters.len() / 2
     };
-    is_majority(&members.voters)
-        && (is_majority(&members.voters_outgoing) || bugs::active(Bug::OldVotersForgotten))
+    is_majority(&members.voters) && (is_majority(&members.voters_outgoing))
 }
 
 impl Disks {
@@ -144,7 +142,7 @@ impl Disks {
 }
 
 fn is_long(bytes: u64) -> bool {
-    bytes >= LONG_BYTES && !bugs::active(Bug::LongEntriesUnclaimed)
+    bytes >= LONG_BYTES
 }
 
 impl Group {
@@ -181,7 +179,7 @@ impl Group {
         let mut bytes = 0;
         records.retain(|record| {
             let len = record.0.len() as u64;
-            if !is_long(len) || !record.is_deletion() || bugs::active(Bug::LongNamesFillDisk) {
+            if !is_long(len) || !record.is_deletion() {
                 return true;
             }
             self.disks.forget_silent(now);
@@ -273,9 +271,7 @@ impl Group {
     /// An entry that would not be taken now may be what keeps the next of its kind out, and then no writes push it out of the tail.
     fn drop_long_entry(&mut self, now: Duration, room: &Room) {
         let longest = Some(room.longest_entry()).filter(|bytes| *bytes < FRAME_LEN_MAX as u64);
-        if let Some(long) = longest.and_then(|bytes| self.replica.last_long_entry(bytes))
-            && !bugs::active(Bug::LongEntryKept)
-        {
+        if let Some(long) = longest.and_then(|bytes| self.replica.last_long_entry(bytes)) {
             self.drop_log(now, long);
         }
     }
@@ -369,7 +365,6 @@ impl Group {
         self.handle.shared.is_clogged.load(Ordering::Relaxed)
             && room.is_short()
             && (self.disks.spared_in == Some(append.term) || is_hopeless())
-            && !bugs::active(Bug::FollowerFillsDisk)
     }
 
     /// What a leader's heartbeats say.
@@ -442,7 +437,6 @@ impl Group {
 
     fn refuse_writes(&self, shell: &Shell, out: bool) {
         let shared = &self.handle.shared;
-        let out = out && !bugs::active(Bug::FullDiskEndsNode);
         if !shared.is_serving() || shared.is_out_of_room() == out {
             return;
         }

@@ -9,7 +9,6 @@
 //! difference instead. So whoever holds a lock for ten seconds holds it for ten seconds.
 
 use crate::cluster_clock::CAUSE_AHEAD_MAX_MS;
-use holdfast_proto::bugs;
 use holdfast_proto::ids::Term;
 use std::time::Duration;
 
@@ -41,7 +40,7 @@ impl ShardClock {
             let steady = now.as_micros() as i64 + distance;
             let has_leapt =
                 shown as i64 > steady + CORRECTION_MAX + drift_us(now.saturating_sub(at));
-            (has_leapt && !bugs::active(bugs::Bug::LeapTakenForTime)).then_some(steady as u64)
+            (has_leapt).then_some(steady as u64)
         });
         self.time = steady.unwrap_or(shown).max(self.last_stamp * 1000);
         self.note(now, self.time);
@@ -90,8 +89,7 @@ impl ShardClock {
     /// their order is the index's business. (With at least a millisecond between them a shard's time
     /// ran ahead as soon as it had more than a thousand entries per second, and keys expired early.)
     pub(crate) fn stamp(&mut self, now: Duration) -> u64 {
-        let least = self.last_stamp + 10 * u64::from(bugs::active(bugs::Bug::TimeRunsAway));
-        self.last_stamp = self.time_ms(now).max(least);
+        self.last_stamp = self.time_ms(now).max(self.last_stamp);
         self.last_stamp
     }
 

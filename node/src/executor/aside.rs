@@ -11,7 +11,6 @@ use bytes::Bytes;
 use holdfast_consensus::Committed;
 use holdfast_engine::replay;
 use holdfast_proto::acl;
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::command;
 use holdfast_proto::frame::{BatchHeader, RecordHeader, RecordOp, SetAside, sets_aside};
 use holdfast_proto::ids::{LogIndex, WorkerId};
@@ -135,9 +134,6 @@ impl Aside {
     }
 
     fn treatment(&self, index: LogIndex, is_clients: impl FnOnce(u32) -> bool) -> Treatment {
-        if bugs::active(Bug::DeadlyRecordRetried) {
-            return Treatment::Plain;
-        }
         let known = self.known.get(&index).copied().unwrap_or_default();
         let refused = known.refused.map(|(record, _)| record);
         let is_skipped = |record| {
@@ -347,9 +343,6 @@ impl Executor {
         if (Place { index, record }).backlog_from().is_some() {
             // Later decisions are about later entries.
             self.doubt(LogIndex(0));
-            if bugs::active(Bug::BacklogKept) {
-                return;
-            }
         } else {
             self.checkpoint.want_behind(entry.index);
         }

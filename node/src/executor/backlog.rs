@@ -6,7 +6,6 @@ use super::Executor;
 use crate::allocator::surges;
 use crate::mark::Place;
 use holdfast_platform::clock;
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::frame::SetAside;
 use holdfast_proto::ids::{LogIndex, Term};
 use std::time::{Duration, Instant};
@@ -113,7 +112,7 @@ impl Effort {
             self.goal = (last(), Duration::ZERO);
             return false;
         }
-        since_goal >= BEHIND_MAX && !bugs::active(Bug::LateReadsAllExecuted)
+        since_goal >= BEHIND_MAX
     }
 
     /// Or any other record of a client that is not a single command.

@@ -12,7 +12,6 @@ use holdfast_consensus::StoredState;
 use holdfast_engine::{CheckpointOutlet, CheckpointStep, Engine};
 use holdfast_platform::clock;
 use holdfast_platform::room::{Earmark, Room};
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::LogIndex;
 use holdfast_proto::parameters::SavePoints;
 use holdfast_proto::v1;
@@ -192,7 +191,7 @@ impl CheckpointJob {
 
     /// See [`super::peaks`].
     pub(super) fn note_peak(&mut self) {
-        self.has_peak = !bugs::active(Bug::PeakStaysInLog);
+        self.has_peak = true;
     }
 
     pub(super) fn folder(&self) -> &Path {
@@ -298,8 +297,7 @@ impl CheckpointJob {
     /// One that was taken amid an excess does not stay for a moment longer: all shards load theirs at once.
     fn note_share(&mut self, share: Share, used_memory: u64, room: &Room) {
         self.wanted |= share.has_passed(self.last_bytes.0, used_memory)
-            && self.expected_len(used_memory) <= room.left_for_checkpoints()
-            && !bugs::active(Bug::ExcessStaysInCheckpoint);
+            && self.expected_len(used_memory) <= room.left_for_checkpoints();
     }
 
     /// Whether to begin one. While it has to wait the log grows, and must not take its room.
@@ -325,7 +323,7 @@ impl CheckpointJob {
             || self.log_bytes >= log_bytes_max(used_memory, room)
             || self.replay >= replay_max
             || hides_peak
-            || (has_halved && !bugs::active(Bug::HalvedDataKept))
+            || (has_halved)
             || (room.is_short()
                 && (self.has_shrunk(used_memory) || self.frees_log(used_memory, room)))
         {
@@ -400,7 +398,6 @@ impl Executor {
         if !job.is_running()
             && job.has_shrunk(self.shared.used_memory.load(Ordering::Relaxed))
             && self.shared.followers().iter().any(|follower| follower.lag >= STUCK_AFTER)
-            && !bugs::active(Bug::LongCheckpointOffered)
         {
             job.want(None);
         }

@@ -14,7 +14,6 @@ use crate::lock::lock;
 use crate::messages::ToConsensus;
 use crate::records::InternalRecord;
 use holdfast_engine::{Engine, EvictPolicy, EvictionConfig, NO_GROWTH, ReplyBounds, Victim};
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::parameters::ClusterSettings;
 use std::cell::Cell;
 use std::sync::Arc;
@@ -118,7 +117,7 @@ impl MemoryLimit {
         self.least_excess.set(Some(least));
         let max = self.max.unwrap_or(0);
         let borne = match self.eviction.policy {
-            _ if nearness.is_none() || bugs::active(Bug::OverrunBeyondNode) => max / 2 + OVERRUN,
+            _ if nearness.is_none() => max / 2 + OVERRUN,
             EvictPolicy::NoEviction => {
                 let part = if nearness >= Some(Waste::Pressing) { PRESSED_OVERRUN_PART } else { 1 };
                 (max / NEAR_OVERRUN_PART + OVERRUN / 2 / self.shards() as usize) / part
@@ -130,7 +129,7 @@ impl MemoryLimit {
             }
         };
         let mut found = self.found_excess.get().min(excess);
-        if !is_serving && !bugs::active(Bug::OverrunAfterRestart) {
+        if !is_serving {
             if self.was_overrun {
                 found = found.min(excess.saturating_sub(borne + 1));
             } else if excess - least.max(found) > borne {
@@ -252,7 +251,6 @@ impl Executor {
     pub(super) fn note_memory(&self) -> usize {
         // Code may have turned out larger than it looked, or the limit was lowered. No more is loaded then; keys do not pay for it.
         let beyond = self.engine.loaded_code_memory().saturating_sub(self.memory.code_max());
-        let beyond = if bugs::active(Bug::KeysPayForCode) { 0 } else { beyond };
         let used = self.engine.memory_used() - beyond;
         self.limit_code();
         let of_clients = self.engine.clients_memory();

@@ -46,7 +46,6 @@ use holdfast_consensus::{Committed, EntryKind, StoredState};
 use holdfast_engine::{Engine, EngineConfig, EngineLimits, Lookahead, Outcomes, Watched};
 use holdfast_platform::clock;
 use holdfast_platform::faults::{self, Point};
-use holdfast_proto::bugs;
 use holdfast_proto::events::EventClasses;
 use holdfast_proto::frame::{
     BATCH_HEADER_LEN, BatchHeader, RECORD_HEADER_LEN, RecordHeader, RecordOp, sets_aside,
@@ -357,7 +356,7 @@ impl Executor {
     }
 
     fn handle(&mut self, input: ToExecutor) {
-        if self.torn && !bugs::active(bugs::Bug::TornStateRead) {
+        if self.torn {
             return;
         }
         match input {
@@ -477,19 +476,13 @@ impl Executor {
         let is_late =
             !is_awaited && self.effort.is_far_behind(entry.index, || self.shared.last_index());
         self.shared.overdue.hurry(is_late || entry.index <= self.hurried_until);
-        let Ok(mut batch) = BatchHeader::decode(&entry.data) else {
+        let Ok(batch) = BatchHeader::decode(&entry.data) else {
             return self.stop_at(entry.index, "its header is not understood");
         };
-        if bugs::active(bugs::Bug::LevelIgnored) {
-            batch.level = self.node.level;
-        }
         if batch.level > self.node.level {
             let (level, known) = (batch.level, self.node.level);
             let why = format!("it has behaviour level {level}, this build knows {known}");
             return self.stop_at(entry.index, &why);
-        }
-        if bugs::active(bugs::Bug::ExpiryByLocalClock) {
-            batch.time_ms = clock::wall_ms();
         }
         self.replies.moment_ms = batch.time_ms.saturating_add_signed(self.engine.clock_ahead_ms());
         let mut at = BATCH_HEADER_LEN;
@@ -504,8 +497,7 @@ impl Executor {
         let goes_first = self.primary && long_from.is_some();
         let may_swell = self.bound_swelling(entry.term, goes_first);
         // Whether another process has answered it is often not known here.
-        let may_spill =
-            !is_awaited && long_from.is_some() && !bugs::active(bugs::Bug::NothingSpills);
+        let may_spill = !is_awaited && long_from.is_some();
         spill::begin_entry();
         self.bound_replies(is_awaited);
         self.memory.note_entry(batch.grow_to);

@@ -11,7 +11,6 @@ use crate::allocator::growth_bytes_max;
 use crate::lock::lock;
 use holdfast_engine::{CodeRoom, may_take_much, replay};
 use holdfast_platform::clock;
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::frame::RecordOp;
 use holdfast_proto::ids::LogIndex;
 use std::sync::atomic::Ordering;
@@ -155,9 +154,8 @@ impl Executor {
         let Some(replay) = &mut self.replay else { return };
         replay.least = least;
         replay.was_within |= !is_beyond;
-        let waits = (is_beyond && replay.was_within
-            || records.flatten().any(|record| may_take_much(record.header.op, record.body)))
-            && !bugs::active(Bug::ReplaysAllAtOnce);
+        let waits = is_beyond && replay.was_within
+            || records.flatten().any(|record| may_take_much(record.header.op, record.body));
         if waits {
             self.take_own_turn();
         }
@@ -169,7 +167,6 @@ impl Executor {
         if self.engine.code_room() == CodeRoom::Lacking
             && may_take_much(op, body)
             && self.effort.is_in_turn()
-            && !bugs::active(Bug::FollowerCompilesEachRecord)
         {
             // A failover does not wait for other shards.
             if !self.primary || self.replay.is_some() {

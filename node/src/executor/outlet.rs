@@ -8,7 +8,6 @@ use crate::shard_shared::ShardShared;
 use crossbeam_channel::{Receiver, SendTimeoutError, Sender, bounded};
 use holdfast_engine::CheckpointOutlet;
 use holdfast_platform::clock;
-use holdfast_proto::bugs::{self, Bug};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -98,8 +97,7 @@ impl Outlet {
             let Err(SendTimeoutError::Timeout(unsent)) = sent else { return sent.is_ok() };
             (slice, tries) = (unsent, tries + 1);
             let is_urgent = self.shared.is_leader() && !self.is_patient;
-            waits.hangs =
-                (is_urgent || tries >= TRIES_MAX) && !bugs::active(Bug::OutletWaitsForEver);
+            waits.hangs = is_urgent || tries >= TRIES_MAX;
         }
         false
     }

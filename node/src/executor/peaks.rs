@@ -15,7 +15,6 @@ use crate::shard_shared::LongEntries;
 use holdfast_consensus::Committed;
 use holdfast_engine::Engine;
 use holdfast_platform::clock;
-use holdfast_proto::bugs::{self, Bug};
 use std::thread::{ThreadId, current};
 use std::time::{Duration, Instant};
 
@@ -147,9 +146,6 @@ impl Executor {
 /// Where `maxmemory` is not set, or so high that it protects nothing, what it would be by default.
 fn share_bytes(of_maxmemory: Option<usize>, of_node: u64) -> Option<u64> {
     let share = of_maxmemory.map(|share| share as u64);
-    if bugs::active(Bug::NoShareWithoutLimit) {
-        return share;
-    }
     share.filter(|share| *share <= of_node / 10 * 9).or(Some(of_node / 5 * 3))
 }
 

@@ -10,7 +10,6 @@ use crate::allocator::{growth_bytes_max, surges};
 use crate::links::{Replies, SharedMessage, begin_answer, finish_answer};
 use holdfast_engine::Effect;
 use holdfast_platform::clock;
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::events::EventClasses;
 use holdfast_proto::frame::push::{
     Message, Origin, Source, Topic, push_called, push_denied, push_message, push_origin,
@@ -62,9 +61,7 @@ fn send_to(
     let workers = || receivers.iter().map(|(worker, _)| *worker);
     // The publisher's own link is not read from while it is full.
     let others = workers().filter(|worker| Some(*worker) != publisher).count();
-    let shares = others > 1
-        && encoded.len() >= SHARED_BYTES_MIN
-        && !bugs::active(Bug::MessageCopiedForEachLink);
+    let shares = others > 1 && encoded.len() >= SHARED_BYTES_MIN;
     let bytes = match shares {
         true => encoded.len() + others * SharedMessage::PLACE_BYTES,
         false => encoded.len() * others,
@@ -204,9 +201,7 @@ impl Executor {
         let steps_max = self.matching.taken() + Allowance::STEPS_AT_A_STRETCH;
         for effect in effects {
             // How long this takes is up to the subscribers: the watchdog is not to take the record for one that never ends.
-            if !bugs::active(Bug::RecordBlamedForSubscribers) {
-                self.mark.turn();
-            }
+            self.mark.turn();
             match effect {
                 Effect::Published { channel, message, sharded } => {
                     self.send_message(source(), channel, message, *sharded, steps_max);

@@ -13,7 +13,6 @@ use crate::records::InternalRecord;
 use bytes::Bytes;
 use holdfast_engine::{Coming, Engine, Gate, Lookahead, ReadOutcome, reads_by_script};
 use holdfast_platform::{clock, faults};
-use holdfast_proto::bugs;
 use holdfast_proto::frame::push::{SlowClient, push_slow};
 use holdfast_proto::frame::{AnswerStatus, ReadHeader, ReadOp, flags};
 use holdfast_proto::ids::{LogIndex, Term, WorkerId};
@@ -112,7 +111,7 @@ impl Reads {
         if !self.crowded.contains(&worker) {
             self.crowded.push(worker);
         }
-        if !self.spent.contains(&worker) && !bugs::active(bugs::Bug::SlowReadPerEntry) {
+        if !self.spent.contains(&worker) {
             self.spent.push(worker);
         }
     }
@@ -123,10 +122,7 @@ impl Reads {
             read.op == ReadOp::Snapshot
                 && Question::decode(body).is_some_and(|it| it.trailer.step == Step::Validate)
         };
-        self.timed.contains(&worker)
-            && !self.time_stands
-            && !validates()
-            && !bugs::active(bugs::Bug::ReadOvertakesExpiry)
+        self.timed.contains(&worker) && !self.time_stands && !validates()
     }
 
     fn holds_message(&self) -> bool {
@@ -153,7 +149,7 @@ impl Executor {
         self.shared.reads_came.store(true, Ordering::Relaxed);
         self.shared.counters.reads.fetch_add(batch.items.len() as u64, Ordering::Relaxed);
         let has_lease = self.shared.lease_holds(clock::monotonic());
-        if has_lease && !bugs::active(bugs::Bug::ReadOvertakesRound) {
+        if has_lease {
             self.confirm_parked();
         }
         // A message must not overtake one that waits: whoever reads a channel sees an order.
@@ -351,13 +347,12 @@ impl Executor {
                 return Served::Yes;
             }
         }
-        let waits = read.depends_on_seq > 0 && !bugs::active(bugs::Bug::ReadBeforeOwnWrite);
+        let waits = read.depends_on_seq > 0;
         if waits && !is_written(&self.engine, worker, read) {
             return Served::Later(Condition::Written);
         }
         if read.op == ReadOp::Publish {
-            let has_had_turn = self.reads.matching_steps > MATCHING_STEPS_MAX
-                && !bugs::active(bugs::Bug::MessagesKeepTheTurn);
+            let has_had_turn = self.reads.matching_steps > MATCHING_STEPS_MAX;
             if self.reads.messages_wait || has_had_turn || self.are_messages_piling_up() {
                 self.reads.messages_wait = true;
                 return Served::Later(Condition::Room);

@@ -17,7 +17,6 @@ use crate::lock::lock;
 use crate::messages::{HostEvent, ToConsensus};
 use holdfast_engine::{CheckpointOutlet, CheckpointStep, Engine};
 use holdfast_platform::{clock, faults};
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::LogIndex;
 use holdfast_proto::v1;
 use holdfast_proto::v1::order_request::Order;
@@ -201,7 +200,7 @@ impl Executor {
 
     #[cold]
     fn heed_waste(&mut self, waste: Waste) {
-        if self.stopped || bugs::active(Bug::HolesStay) {
+        if self.stopped {
             return;
         }
         if self.shared.is_leader() && waste < Waste::Dire {

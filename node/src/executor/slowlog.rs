@@ -4,7 +4,6 @@
 //! its client's address and name.
 
 use holdfast_engine::Completion;
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::frame::AnswerStatus;
 use holdfast_proto::frame::push::SlowClient;
 use holdfast_proto::ids::WorkerId;
@@ -70,7 +69,6 @@ impl Slowlog {
 
     fn drop_oldest(&mut self) {
         let bytes_max = LOG_BYTES_MAX.min(self.share_bytes.unwrap_or(usize::MAX));
-        let bytes_max = if bugs::active(Bug::SlowLogUnbounded) { usize::MAX } else { bytes_max };
         while (self.entries.len() > self.entries_max || self.entries_bytes > bytes_max)
             && let Some(oldest) = self.entries.pop_back()
         {

@@ -7,7 +7,6 @@ use super::Executor;
 use crate::allocator::growth_bytes_max;
 use crate::mark::Place;
 use holdfast_engine::SwellingBound;
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::Term;
 use std::time::{Duration, Instant};
 
@@ -44,7 +43,7 @@ impl Executor {
         let max = self.memory.max_bytes();
         // Another primary may have had room for it, and answered it.
         let is_own = || self.shared.is_serving() && self.shared.term() == term;
-        let is_bound = goes_first && max > 0 && is_own() && !bugs::active(Bug::SwellingUnseen);
+        let is_bound = goes_first && max > 0 && is_own();
         let bound = is_bound.then(|| {
             let left =
                 growth_bytes_max().saturating_sub(self.node.memory_bytes / RECORD_SPARES_PART);

@@ -20,7 +20,6 @@ use crate::lock::lock;
 use crate::subscribers::Subscribers;
 use holdfast_platform::faults::{self, Point};
 use holdfast_platform::mtls::WriteHalf;
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::frame::Response;
 use holdfast_proto::ids::WorkerId;
 use holdfast_proto::topology::Founding;
@@ -65,8 +64,7 @@ impl Output {
 
     fn is_too_long(&self, unasked_bytes_max: u64) -> bool {
         self.len() > BACKLOG_BYTES_MAX
-            || (self.sum(Parcel::unasked_bytes) as u64 > unasked_bytes_max
-                && !bugs::active(Bug::MessagesFillNode))
+            || (self.sum(Parcel::unasked_bytes) as u64 > unasked_bytes_max)
     }
 
     /// Writes as much of a parcel as the connection takes at once, and takes that off.

@@ -6,7 +6,6 @@ use super::{AT_ONCE_BYTES_MAX, KEPT_BYTES_MAX, Link, LinkTable};
 use crate::allocator::discard;
 use crate::lock::lock;
 use holdfast_engine::Outcomes;
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::frame::{ANSWER_PREFIX_LEN, AnswerStatus, FRAME_LEN_MAX, put_moment};
 use holdfast_proto::ids::{NodeId, Term, WorkerId};
 use std::sync::Arc;
@@ -66,9 +65,8 @@ impl Replies {
     pub(crate) fn answer_all(&mut self, outcomes: &mut Outcomes) {
         let Outcomes { completions, buf, .. } = outcomes;
         let payloads = completions.iter().map(|it| &it.range).filter(|range| !range.is_empty());
-        let moves = buf.len() > KEPT_BYTES_MAX
-            && payloads.is_sorted_by(|one, next| one.end <= next.start)
-            && !bugs::active(Bug::LongRepliesHeldTwice);
+        let moves =
+            buf.len() > KEPT_BYTES_MAX && payloads.is_sorted_by(|one, next| one.end <= next.start);
         if !moves {
             for it in completions {
                 self.answer(it.worker, it.tag, it.status, &buf[it.range.clone()]);

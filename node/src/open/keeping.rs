@@ -11,7 +11,6 @@ use anyhow::Context;
 use holdfast_consensus::log::is_only_voter;
 use holdfast_consensus::{LogReader, StoredState};
 use holdfast_engine::{Engine, EngineConfig};
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{RaftId, ShardId};
 use holdfast_proto::v1;
 use std::time::Duration;
@@ -35,7 +34,6 @@ fn was_restored_since(info: &v1::ShardInfo, former: &StoredState) -> bool {
             && it.number > former.recovery.number
     };
     info.recovery.as_ref().is_some_and(is_restore)
-        && !bugs::active(Bug::RestoredShardCostsFormerCopy)
 }
 
 impl DataDisk {

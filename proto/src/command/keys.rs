@@ -1,7 +1,6 @@
 //! Where the keys of a command are, as Redis's `getKeysFromCommand` finds them.
 
 use super::spec::{Begin, CommandSpec, Find, KeyFlags, KeySpec, flag, key};
-use crate::bugs::{self, Bug};
 use crate::resp::decode::parse_integer;
 use smallvec::SmallVec;
 
@@ -45,7 +44,7 @@ pub fn keys<A: AsRef<[u8]>>(spec: &CommandSpec, args: &[A]) -> Result<KeyPositio
         "set" => found.push(at(1, set_flags(args))),
         "bitfield" => found.push(at(1, bitfield_flags(args))),
         // Redis finds no key here, and executes it all the same.
-        "pfmerge" if args.len() == 2 && !bugs::active(Bug::LoneDestinationUnseen) => {
+        "pfmerge" if args.len() == 2 => {
             found.extend(spec.key_specs.first().map(|it| at(1, it.flags.0)));
         }
         _ => {

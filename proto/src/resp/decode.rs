@@ -6,7 +6,6 @@
 use super::encode;
 use super::inline::for_each_arg;
 use super::limits::Limits;
-use crate::bugs::{self, Bug};
 use bytes::{Bytes, BytesMut};
 use smallvec::SmallVec;
 
@@ -232,17 +231,12 @@ impl Decoder {
 /// those who have checked it; and its last byte could pass for a [stamp](crate::migration::stamp).
 #[inline]
 fn end_line(buf: &mut [u8], next: usize) {
-    if !bugs::active(Bug::CommandSmuggled) {
-        buf[next - 2..next].copy_from_slice(b"\r\n");
-    }
+    buf[next - 2..next].copy_from_slice(b"\r\n");
 }
 
 /// Where the first argument's line begins in a whole request, whatever ends the line before.
 #[inline]
 pub fn head_len(raw: &[u8]) -> Option<usize> {
-    if bugs::active(Bug::CommandSmuggled) {
-        return raw.iter().position(|&byte| byte == b'\n').map(|at| at + 1);
-    }
     raw.iter().position(|&byte| byte == b'\r').map(|at| at + 2).filter(|len| *len <= raw.len())
 }
 

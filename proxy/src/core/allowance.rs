@@ -4,7 +4,6 @@
 use super::clients::{Client, Clients, Stall};
 use super::index::ClientIndex;
 use super::{ClientKey, WorkerCore};
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::resp::RawRequest;
 use std::collections::VecDeque;
 
@@ -76,7 +75,6 @@ impl WorkerCore {
     pub(super) fn queue_resumed(&mut self, index: ClientIndex, request: &RawRequest) -> bool {
         self.allowance.turn.take_if(|turn| *turn == index).is_none()
             && self.allowance.is_short()
-            && !bugs::active(Bug::ResumedSkipAllowance)
             && self.queue_for_local_work(index, request)
     }
 
@@ -136,9 +134,7 @@ impl WorkerCore {
     #[cold]
     pub(super) fn book_blanks(&mut self, index: ClientIndex) {
         let blanks = std::mem::take(&mut self.clients.blanks);
-        if !bugs::active(Bug::BlankLinesFree) {
-            self.book_idle_input(index, blanks * STEPS_PER_BLANK);
-        }
+        self.book_idle_input(index, blanks * STEPS_PER_BLANK);
     }
 
     /// What the client has sent lately has come in so many records of TLS.
@@ -149,9 +145,7 @@ impl WorkerCore {
         // Of one that waits, the requests are yet to be looked at.
         if client.spare_records < 0 && client.stall == Stall::None {
             let unpaid = std::mem::take(&mut client.spare_records).unsigned_abs() as usize;
-            if !bugs::active(Bug::TinyRecordsFree) {
-                self.book_idle_input(key.index, unpaid * STEPS_PER_RECORD);
-            }
+            self.book_idle_input(key.index, unpaid * STEPS_PER_RECORD);
         }
     }
 

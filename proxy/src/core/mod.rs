@@ -44,7 +44,6 @@ use commands::{
     Sleepers, SlowRequests, SnapshotRead, TrackingTable, Users, WorkersAsk,
 };
 use holdfast_platform::usage::Usage;
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::frame::push::Topic;
 use holdfast_proto::frame::{
     AnswerRef, AnswerStatus, FrameError, ReadOp, RecordOp, Response, flags,
@@ -546,9 +545,7 @@ impl WorkerCore {
     #[inline]
     fn dismiss_cut(&mut self) {
         while let Some((index, generation)) = self.clients.just_cut.pop() {
-            if self.clients.of_generation(index, generation).is_some()
-                && !bugs::active(Bug::CutOffStayReceivers)
-            {
+            if self.clients.of_generation(index, generation).is_some() {
                 self.dismiss(index);
             }
         }
@@ -580,7 +577,7 @@ impl WorkerCore {
         now: Now,
     ) -> Result<LinkInput, FrameError> {
         self.set_now(now);
-        if buffer.len() >= BACKLOG_BYTES_MIN && !bugs::active(Bug::OnlyMessagesAwaited) {
+        if buffer.len() >= BACKLOG_BYTES_MIN {
             self.note_backlog(link);
         }
         let pushes_max = self.clients.pushes + PUSHES_PER_TURN;
@@ -597,12 +594,12 @@ impl WorkerCore {
                 Some(frame) => self.take_frame(link, frame),
                 None => break,
             }
-            if self.clients.pushes > pushes_max && !bugs::active(Bug::FanOutHoldsWorker) {
+            if self.clients.pushes > pushes_max {
                 self.settle();
                 return Ok(LinkInput::MoreToDo);
             }
         }
-        if !buffer.is_empty() && !bugs::active(Bug::SlowFrameGivenUp) {
+        if !buffer.is_empty() {
             // The node's pongs are behind this frame.
             self.upstream.heard(link);
         }

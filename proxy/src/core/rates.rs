@@ -8,7 +8,6 @@
 use super::WorkerCore;
 use super::clients::Stall;
 use super::index::ClientIndex;
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::resp::RawRequest;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -131,8 +130,7 @@ impl WorkerCore {
     /// Or thousands who connect, ask and leave would have spent the allowance of the next minutes.
     pub(super) fn review_bookings(&mut self) {
         let rates = &mut self.rates;
-        if self.now_us < rates.reviewed_us + REVIEW_EVERY_US || bugs::active(Bug::DepartedKeepTurn)
-        {
+        if self.now_us < rates.reviewed_us + REVIEW_EVERY_US {
             return;
         }
         rates.reviewed_us = self.now_us;

@@ -1,7 +1,6 @@
 //! Who this proxy is to the sentinels, for as long as its process lives: it keeps its id when the session
 //! of a worker expires, and gets another one only when the sentinels have retired it.
 
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::WorkerId;
 use holdfast_proto::v1;
 
@@ -73,7 +72,7 @@ impl Registration {
         }
         self.asked = true;
         out.push(Effect::Register(v1::RegisterProxyRequest {
-            proxy_id: if bugs::active(Bug::ProxyRegistersAnew) { 0 } else { self.proxy_id },
+            proxy_id: self.proxy_id,
             keeps: keeps.into_iter().map(|id| id.0).collect(),
             workers: missing.len() as u32,
             ..Default::default()

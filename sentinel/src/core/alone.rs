@@ -4,7 +4,6 @@
 //! on record, that the other goes on without it; whoever was given up learns again. So one node may be lost
 //! as with three copies, and no third one stores anything (`consensus/src/deputy.rs` says why that is safe).
 
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{NodeId, RaftId, ShardId};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -177,8 +176,8 @@ fn intact<'a>(
             && [lost, RaftId(left.raft_id)].iter().all(|id| members.voters.contains(&id.0))
     };
     // A third voter may have come and gone since it last heard its primary, and has acknowledged writes in its place.
-    let both = are_both(status.membership.as_ref()?)
-        && (status.pending_memberships.iter().all(are_both) || bugs::active(Bug::AloneAfterThird));
+    let both =
+        are_both(status.membership.as_ref()?) && (status.pending_memberships.iter().all(are_both));
     (both && is_fit(now, view, shard, left.node(), status)).then_some((left, status))
 }
 

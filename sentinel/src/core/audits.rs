@@ -3,7 +3,6 @@
 //! A replica that differs from the majority is wrong, whoever leads. Without a majority (two copies) the
 //! primary's state holds: it is what clients have seen.
 
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{RaftId, ShardId};
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -59,7 +58,7 @@ pub struct Difference {
 
 impl Audits {
     pub fn hear(&mut self, status: &v1::ReplicaStatus) {
-        if status.copy_of != 0 && !bugs::active(Bug::CopyOfWrongVotes) {
+        if status.copy_of != 0 {
             self.note_copy(status.shard(), status.raft_id(), RaftId(status.copy_of));
         }
         if status.digest_index == 0 {
@@ -153,10 +152,6 @@ impl Audits {
         // Who has gone since has voted all the same.
         let by_majority =
             audits.take_while(|(place, _)| place.0 == recovery).find_map(|(place, audit)| {
-                let mut audit = audit.clone();
-                audit.digests.retain(|id, _| {
-                    replicas.contains(id) || !bugs::active(Bug::MajorityOfTheLiving)
-                });
                 let odd: Vec<RaftId> =
                     audit.outvoted().filter(|id| replicas.contains(id)).collect();
                 (!odd.is_empty()).then_some(Difference { index: place.1, odd, by_majority: true })

@@ -3,7 +3,6 @@
 //! What is done is in the metadata, so whichever sentinel leads goes on; what is only under way is asked for
 //! again. Nodes answer at once and store in the background.
 
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{NodeId, ShardId};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -138,9 +137,7 @@ impl Conductor {
             return None;
         }
         let odd = view.difference(shard).map_or_default(|difference| difference.odd);
-        let is_right = |replica: &&v1::ReplicaInfo| {
-            !odd.contains(&replica.raft_id()) || bugs::active(Bug::BackupOfOutvoted)
-        };
+        let is_right = |replica: &&v1::ReplicaInfo| !odd.contains(&replica.raft_id());
         let voters = view.live_voters(shard).map(|(replica, _)| replica);
         let mut nodes: Vec<NodeId> = voters.filter(is_right).map(v1::ReplicaInfo::node).collect();
         // Followers first, and not all shards from the same node.
@@ -177,9 +174,6 @@ impl Conductor {
     /// Counts it as a failure if a node has restarted at its work: the backup may be what ends it, and then would end one after
     /// the other for ever. Returns what is to be recorded.
     pub fn heed_restarts(&mut self, view: &ClusterView) -> Option<Command> {
-        if bugs::active(Bug::DeadlyBackupRepeated) {
-            return None;
-        }
         for (shard, attempt) in &mut self.attempts {
             let has_restarted = |(node, begun_in): &(&NodeId, &u64)| {
                 view.nodes.get(node).is_some_and(|now| now.incarnation > **begun_in)

@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::v1;
 
 use super::metadata::copies::places;
@@ -163,7 +162,7 @@ impl Balancer {
         let watched = view.topology.nodes.iter().filter(|n| !n.heartbeat_addr.is_empty());
         let up = |node: &v1::NodeInfo| view.verdict(node.id()) == Verdict::Up;
         // Who has nothing is missed by nobody.
-        let has_changed = self.note_terms(now, view) && !bugs::active(Bug::BalanceAmidTrouble);
+        let has_changed = self.note_terms(now, view);
         let quiet = !busy
             && !has_changed
             && watched.into_iter().all(|node| up(node) || !view.hosts(node.id()));
@@ -304,8 +303,7 @@ fn check_target(
 /// A new primary serves when it has applied its whole log, and clients wait until then.
 fn has_much_to_apply(view: &ClusterView, shard: &v1::ShardInfo, replica: &v1::ReplicaInfo) -> bool {
     let status = view.status(replica.node(), shard.id(), replica.raft_id());
-    let is_late =
-        |s: &v1::ReplicaStatus| s.applies_late && !bugs::active(Bug::BalanceToLateReplica);
+    let is_late = |s: &v1::ReplicaStatus| s.applies_late;
     status.is_some_and(|s| s.applied_index + LAG_ENTRIES_MAX < s.commit_index || is_late(s))
 }
 
@@ -438,7 +436,6 @@ fn is_drained_source(view: &ClusterView, shard: &v1::ShardInfo, node: NodeId) ->
     };
     topology.nodes.iter().any(|it| it.id() == node && it.duty() == v1::NodeDuty::Drained)
         && view.nodes.get(&node).is_some_and(is_able)
-        && !bugs::active(Bug::DrainedNeverLeads)
         // One too many goes without a successor.
         && topology.spec.as_ref().is_none_or(|spec| places(shard).count() <= spec.replicas as usize)
 }

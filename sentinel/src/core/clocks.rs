@@ -1,6 +1,5 @@
 //! What time it is by the majority of the cluster's clocks, nodes' and sentinels'.
 
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{NodeId, SentinelId};
 use std::cell::Cell;
 use std::time::Duration;
@@ -55,7 +54,7 @@ impl ClusterTime {
     /// missed a setting of the others.
     pub fn confirmed_us(&self, now: Duration, own_us: u64) -> Option<u64> {
         let (unix_us, of_all) = self.reckon(now, own_us)?;
-        (of_all || bugs::active(Bug::MinorityTellsTime)).then_some(unix_us)
+        (of_all).then_some(unix_us)
     }
 
     /// With whether most of all clocks show it.

@@ -11,7 +11,6 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::v1;
 use holdfast_proto::v1::{NodeDuty, ReplicaRole};
 
@@ -256,9 +255,6 @@ impl Copies {
 /// elsewhere would be worse than waiting. Of nodes that are away only those count that host something; a zone
 /// of one node is just that node.
 fn outage(view: &ClusterView, away: &BTreeMap<NodeId, Duration>) -> Option<String> {
-    if bugs::active(Bug::NoMassGuard) {
-        return None;
-    }
     let mut zones: BTreeMap<&str, (usize, usize)> = BTreeMap::new();
     for node in view.topology.nodes.iter().filter(|node| !node.heartbeat_addr.is_empty()) {
         let is_away = away.contains_key(&node.id());
@@ -564,7 +560,6 @@ impl Round<'_> {
         };
         let has_room = |r: &v1::ReplicaInfo| {
             self.view.nodes.get(&r.node()).is_none_or(|node| !node.short_of_room)
-                || bugs::active(Bug::ShortCopyStays)
         };
         let is_right =
             |r: &v1::ReplicaInfo| !self.view.audits.was_outvoted(shard.id(), r.raft_id());
@@ -703,7 +698,7 @@ impl Round<'_> {
                 "its node is down and crowded, and another one is not",
             );
         }
-        if !caught_up && !bugs::active(Bug::VoteBeforeCopy) {
+        if !caught_up {
             return Next::Wait(format!("a copy is made on node {node:#}"));
         }
         if let Need::Replace { node: old, vote_at, .. } = need

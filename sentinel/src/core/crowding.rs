@@ -6,7 +6,6 @@
 
 use std::collections::BTreeMap;
 
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{NodeId, RaftId, ShardId};
 use holdfast_proto::v1;
 use holdfast_proto::v1::ReplicaRole;
@@ -54,7 +53,7 @@ impl Crowding {
     /// To look for a place is costly, so that is done for one shard, which `turn` picks; without that no move begins.
     pub fn relief(&self, view: &ClusterView, turn: Option<u64>) -> Option<(ShardId, RaftId)> {
         let shards = &view.topology.shards;
-        if !self.0.values().any(|left| *left < 0) || bugs::active(Bug::CrowdedNodeStays) {
+        if !self.0.values().any(|left| *left < 0) {
             return None;
         }
         let mut made = shards.iter().filter_map(|it| Some((it, reserve_node(it)?))).peekable();

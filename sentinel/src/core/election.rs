@@ -11,7 +11,6 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::v1;
 
 use super::view::{ClusterView, Primary, is_left_out, quorum};
@@ -436,7 +435,6 @@ fn is_beyond_floor(shard: &v1::ShardInfo, status: &v1::ReplicaStatus) -> bool {
         (status.recovering || status.recovery < recovery.number)
             && !is_left_out(shard, status.raft_id())
             && (status.last_term, status.last_index) > (recovery.floor_term, recovery.floor_index)
-            && !bugs::active(Bug::GrownLogPassedOver)
     })
 }
 

@@ -21,7 +21,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use holdfast_consensus::StoredState;
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{RaftId, SentinelId};
 use holdfast_proto::v1;
 use holdfast_proto::v1::SentinelStanding as Standing;
@@ -219,10 +218,6 @@ impl Entrance {
         };
         let (members, all) = (count(&[Standing::Member]), self.others.len());
         match self.place.standing {
-            Standing::New if bugs::active(Bug::EmptySentinelVotes) => Next::Become(founder),
-            Standing::Founder if bugs::active(Bug::EmptySentinelVotes) => {
-                Next::Enter(self.place.raft_id)
-            }
             Standing::New | Standing::Lost if members > 0 => {
                 let raft_id = new_raft_id(self.own, folder);
                 Next::Become(Place { standing: Standing::Member, raft_id })

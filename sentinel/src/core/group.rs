@@ -14,7 +14,6 @@ use holdfast_consensus::{
     StoredState,
 };
 use holdfast_platform::faults;
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{LogIndex, RaftId, SentinelId, ShardId, Term};
 use holdfast_proto::v1;
 
@@ -81,7 +80,7 @@ impl GroupConfig {
             election_ticks: ELECTION_TICKS,
             lease_renewal: LEASE_RENEWAL,
             // Or it would tell proxies and operators of a state that never changes again.
-            yields_to_leader: !bugs::active(Bug::AheadSentinelStays),
+            yields_to_leader: true,
             // No sentinel ever goes on alone.
             changes_hold_proposals: false,
             cache_bytes: self.cache_bytes,

@@ -1,6 +1,5 @@
 //! What the heartbeats have said since the last look.
 
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{NodeId, SentinelId};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -109,7 +108,6 @@ impl Heard {
     /// counts only while no majority agrees.
     pub fn now(&self, monotonic: Duration, own_us: u64) -> Now {
         let agreed = self.time.unix_us(monotonic, own_us);
-        let agreed = agreed.filter(|_| !bugs::active(Bug::RecordsByLeadersClock));
         Now { monotonic, unix_ms: agreed.unwrap_or(own_us) / 1000 }
     }
 

@@ -10,7 +10,6 @@ use holdfast_proto::ids::{NodeId, ProxyId, RaftId, ShardId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::v1;
 use holdfast_proto::v1::order_request::Order;
 
@@ -273,7 +272,6 @@ impl Leader {
                 });
                 tracing::info!(%shard, %node, answer, "membership change answered");
                 let pause = match reply {
-                    _ if bugs::active(Bug::RepairedOnce) => Duration::from_secs(3600),
                     Some(reply) if reply.done => REPAIR_ROUND,
                     _ => ROUND,
                 };
@@ -445,13 +443,11 @@ impl Leader {
     ) {
         // Who slept heard nobody; as with a new leader, everybody then gets the full time.
         let away = now.saturating_sub(std::mem::replace(&mut self.last_round, now));
-        if !bugs::active(Bug::SleeperRetires) {
-            if away > 3 * ROUND {
-                self.proxies.clear();
-            } else if away > ROUND + ROUND / 4 {
-                // After a nap, what was written meanwhile is still to be read.
-                return;
-            }
+        if away > 3 * ROUND {
+            self.proxies.clear();
+        } else if away > ROUND + ROUND / 4 {
+            // After a nap, what was written meanwhile is still to be read.
+            return;
         }
         self.proxies.retain(|id, _| topology.proxies.iter().any(|p| p.id() == *id));
         for proxy in topology.proxies.iter().map(|p| p.id) {
@@ -606,7 +602,7 @@ impl Leader {
         let is_it = |r: &v1::ReplicaInfo| r.raft_id == report.raft_id && r.node == report.node;
         let shard =
             view.shard(ShardId(report.shard)).filter(|shard| shard.replicas.iter().any(is_it));
-        if let Some(shard) = shard.filter(|_| !bugs::active(Bug::AmnesiaIgnored)) {
+        if let Some(shard) = shard {
             let v1::ReportAmnesiaRequest { raft_id, node, reason, may_open, remains, .. } = report;
             let since = self.closed.get(&RaftId(raft_id)).map_or(now, |closed| closed.since);
             let remains = match remains {
@@ -794,7 +790,6 @@ fn is_served_without(view: &ClusterView, shard: &v1::ShardInfo, raft_id: RaftId)
             let replica = shard.replicas.iter().find(|replica| replica.raft_id() == id);
             let own = replica.and_then(|replica| view.status(replica.node(), shard.id(), id));
             own.is_some_and(|own| own.clogged && own.last_index < status.last_index)
-                && !bugs::active(Bug::CloggedVoterCounted)
         };
         let is_left = |id| id != raft_id && runs(view, shard, id) && !is_stuck(id);
         status.membership.is_some()

@@ -1,7 +1,6 @@
 //! When the cluster begins to behave as a newer build can: the behaviour level of what enters the shards' logs
 //! rises when every node knows the next one, and never falls.
 
-use holdfast_proto::bugs::{self, Bug};
 use std::time::Duration;
 
 use super::metadata::Command;
@@ -52,7 +51,7 @@ fn known_by_all(view: &ClusterView) -> Option<u32> {
         // The node may have been started with another build since it registered.
         Some(info.level.min(node.level))
     });
-    if bugs::active(Bug::LevelRisesEarly) { levels.max()? } else { levels.min()? }
+    levels.min()?
 }
 
 #[cfg(test)]

@@ -1,7 +1,6 @@
 //! What every sentinel does: it keeps a view of the nodes, tells the others its opinion and judges by
 //! all of them. The one that leads the group also acts ([`Leader`]).
 
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{NodeId, ProxyId, RaftId, SentinelId, ShardId};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -227,7 +226,6 @@ impl Observer {
     /// Whether it hears the leader and gets no entries: its answers may not arrive. Nobody is to watch it then.
     pub fn is_behind(&self) -> bool {
         self.missed.is_some_and(|(_, since)| self.seen_at >= since + BEHIND_MAX)
-            && !bugs::active(Bug::LaggingSentinelWatched)
     }
 
     /// What this sentinel itself sees.
@@ -273,7 +271,6 @@ impl Observer {
         if topology.proxies.iter().any(|proxy| proxy.id == request.proxy_id)
             && !topology.founding().differs_from(Founding(request.founding))
             && !self.opinion.proxies.contains(&request.proxy_id)
-            && !bugs::active(Bug::ProxyHeardByLeaderOnly)
         {
             self.opinion.proxies.push(request.proxy_id);
         }
@@ -365,8 +362,7 @@ impl Observer {
                     self.missed = is_ahead.then_some(missed);
                 }
                 // One that lags has no topologies for that proxy either, which must not go on with old passwords.
-                let is_current = opinion.topology_version >= self.opinion.topology_version
-                    || bugs::active(Bug::LaggingSentinelVouches);
+                let is_current = opinion.topology_version >= self.opinion.topology_version;
                 if let Some((_, leader)) = self.leader.as_mut().filter(|_| is_current) {
                     let hear = |id: &u64| leader.hear_proxy(now.monotonic, ProxyId(*id));
                     opinion.proxies.iter().for_each(hear);

@@ -3,7 +3,6 @@
 
 use std::time::Duration;
 
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::topology::Founding;
 use holdfast_proto::v1;
 
@@ -75,7 +74,6 @@ pub fn register(
 pub fn is_of_another(topology: &v1::Topology, id: u64, admin_addr: &str) -> bool {
     !admin_addr.is_empty()
         && topology.proxies.iter().any(|it| it.id == id && it.admin_addr != admin_addr)
-        && !bugs::active(Bug::ProxiesShareAnId)
 }
 
 /// The heartbeat of a proxy of another founding says nothing of the one that has its id here. That proxy is to end only when
@@ -95,7 +93,6 @@ pub fn answer_if_foreign(
 
 fn is_foreign(view: &ClusterView, founding: u64) -> bool {
     view.topology.founding().differs_from(Founding(founding))
-        && !bugs::active(Bug::ForeignProxyStays)
 }
 
 /// Those of another founding answer no heartbeat. No proxy needs spares.
@@ -135,9 +132,7 @@ fn awaits_shards(now: Now, view: &ClusterView) -> bool {
         !view.has_heard_serving(shard.id())
             && nodes.any(|node| now.monotonic < node.heard_since + SHARDS_SERVE_WITHIN)
     };
-    last_id_ahead(now, view).is_some()
-        && view.topology.shards.iter().any(is_starting)
-        && !bugs::active(Bug::ShardsNotAwaited)
+    last_id_ahead(now, view).is_some() && view.topology.shards.iter().any(is_starting)
 }
 
 /// The last worker id that these sentinels have given, if it is ahead of time.
@@ -152,8 +147,7 @@ fn last_id_ahead(now: Now, view: &ClusterView) -> Option<u64> {
 fn leap(now: Now, view: &ClusterView) -> Option<u64> {
     let is_unheard = |shard: &v1::ShardInfo| !view.has_heard_serving(shard.id());
     let is_blind = view.topology.shards.iter().any(is_unheard);
-    let last =
-        last_id_ahead(now, view).filter(|_| is_blind && !bugs::active(Bug::IdsGoOnBlindly))?;
+    let last = last_id_ahead(now, view).filter(|_| is_blind)?;
     Some(last + IDS_AHEAD_MIN + now.unix_ms % LEAP_SPREAD)
 }
 
@@ -163,7 +157,7 @@ fn worker_floor(now: Now, view: &ClusterView) -> u64 {
     // An older build would give other ids for the same record.
     let is_heeded =
         view.topology.level >= FLOOR_LEVEL || view.unknowing(&view.knowing_worker_floor).is_none();
-    if !is_heeded || bugs::active(Bug::RetiredIdsGiven) {
+    if !is_heeded {
         return 0;
     }
     let replicas = view.nodes.values().flat_map(|node| &node.replicas);

@@ -1,6 +1,5 @@
 //! Counts the sentinels' opinions: subjectively down becomes objectively down with a majority.
 
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{NodeId, SentinelId};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -127,7 +126,6 @@ impl Opinions {
         heard > self.sentinels / 2
             && self.heard_by(now, node).any(|id| id == own)
             && heard + self.missed_by(now, node, long).count() == self.of(now, node).count()
-            && !bugs::active(Bug::OneSentinelVetoes)
     }
 
     /// Judges a node whose current incarnation (as far as the judge knows) is given: hard evidence

@@ -9,7 +9,6 @@
 //!
 //! A replica whose folder was put back is replaced likewise, but takes part in no recovery: what it lacks has no bound.
 
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{NodeId, RaftId, ShardId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -112,7 +111,7 @@ impl Recoveries {
         let waited = now.saturating_sub(wait.since);
         if !serving {
             let step = group.recover(waited >= PATIENCE && !is_unable, &self.closed);
-            return step.filter(|_| !bugs::active(Bug::NoRecovery));
+            return step;
         }
         let raft_id = idle.filter(|_| waited >= SETTLED)?.raft_id;
         let node = shard.replicas.iter().find(|replica| replica.raft_id == raft_id)?.node;
@@ -171,7 +170,6 @@ impl<'a> Group<'a> {
         };
         self.role(raft_id) == Some(v1::ReplicaRole::Voter)
             && self.view.leading(self.shard.id()).is_some_and(is_out)
-            && !bugs::active(Bug::RemovedCopyAwaited)
     }
 
     fn leaves(&self, raft_id: RaftId) -> bool {
@@ -320,7 +318,7 @@ impl<'a> Group<'a> {
         self.best().is_none_or(|(_, stages)| {
             !stages.iter().all(|members| is_majority(members, is_back))
                 || stages.first().is_some_and(|members| self.may_elect(members, true, closed))
-        }) && !bugs::active(Bug::PatienceBeginsWithFirst)
+        })
     }
 
     fn recover(&self, patient: bool, closed: &BTreeSet<RaftId>) -> Option<Step> {

@@ -3,7 +3,6 @@
 //! the others had.
 
 use super::recovery::{is_majority, is_outdated, knowledge, memberships};
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{NodeId, RaftId, ShardId};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -93,10 +92,7 @@ pub fn examine(view: &ClusterView, shard: &v1::ShardInfo, lost: &Lost) -> v1::Re
     }
     // A copy that was still being made may be far behind the archive, or ahead of it: the operator chooses.
     let only_learners = have_no_votes && refusal.is_empty();
-    let restores = restores
-        || only_learners
-            && from_backups(view, shard).is_some()
-            && !bugs::active(Bug::LearnerHidesBackups);
+    let restores = restores || only_learners && from_backups(view, shard).is_some();
     if let Some(ahead) = ahead.filter(|_| refusal.is_empty()) {
         refusal = format!(
             "shard {} has only a copy that is behind: start node {} and let it load. If its disk is gone for good, say so with \

@@ -5,7 +5,6 @@
 //! it has caught up, then let it vote and remove the lost one in a single joint change. Declarative:
 //! whichever sentinel leads looks at both sides and takes the next step, so any of them may die.
 
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{NodeId, RaftId, ShardId};
 use holdfast_proto::v1;
 use holdfast_proto::v1::ReplicaRole;
@@ -79,7 +78,7 @@ fn next_step(view: &ClusterView, shard: &v1::ShardInfo) -> Option<Step> {
         if replica.role() == ReplicaRole::Reserve {
             continue;
         }
-        let caught_up = view.has_caught_up(shard, replica) || bugs::active(Bug::VoteBeforeCopy);
+        let caught_up = view.has_caught_up(shard, replica);
         // Its node may never come back: the reserve that is to take its place does not wait for it.
         if !caught_up && let Some(reserve) = unknown_reserve(shard, membership) {
             return Some(change(vec![reserve], vec![], vec![]));
@@ -125,7 +124,6 @@ fn gets_nowhere(
         || is_hindered
             && membership.learners.contains(&learner.raft_id)
             && !view.has_caught_up(shard, learner)
-            && !bugs::active(Bug::StuckLearnerBlocksOthers)
 }
 
 /// The one of two copies that went on alone stands still before a record, which the other may have answered. That one

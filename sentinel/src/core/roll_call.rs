@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{NodeId, RaftId, ShardId};
 use holdfast_proto::v1;
 use holdfast_proto::v1::order_request::Order;
@@ -62,7 +61,7 @@ impl RollCalls {
         let Some(entry) = call.entry else {
             call.since = now;
             self.orders.push(order(primary, shard.id()));
-            return call.unanswered >= UNANSWERED_MAX || bugs::active(Bug::NoRollCall);
+            return call.unanswered >= UNANSWERED_MAX;
         };
         // A replica applies only what its own disk has.
         let answered = view.live_voters(shard).filter(|(replica, status)| {

@@ -9,7 +9,6 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::v1;
 use holdfast_proto::v1::{NodeDuty, ReplicaRole};
 
@@ -126,7 +125,7 @@ fn is_hindered(view: &ClusterView, shard: &v1::ShardInfo, replica: &v1::ReplicaI
     let is_taught = members.is_some_and(|members| members.learners.contains(&replica.raft_id));
     view.status(replica.node(), shard.id(), replica.raft_id()).is_some_and(|status| {
         status.disk_hangs || is_taught && status.membership.is_some() && status.leader_raft_id == 0
-    }) && !bugs::active(Bug::StuckCopyWaitedFor)
+    })
 }
 
 impl Traffic {
@@ -202,7 +201,7 @@ pub fn choose_besides(
 /// know its size; it then goes where most room is left.
 pub fn choose_for_restore(view: &ClusterView, shard: &v1::ShardInfo) -> Option<NodeId> {
     let needed = size(view, shard);
-    let is_unknown = needed == 0 && !bugs::active(Bug::RestoredAnywhere);
+    let is_unknown = needed == 0;
     let able = restorers(view, shard).filter(|node| lacks_room(view, node, needed).is_none());
     let best = able.max_by_key(|node| {
         let load = load(view, node.id());
@@ -222,7 +221,7 @@ pub fn awaits_newcomer(view: &ClusterView) -> bool {
             && view.verdict(node.id()) == Verdict::Unknown
             && !view.hosts(node.id())
     };
-    view.topology.nodes.iter().any(is_new) && !bugs::active(Bug::NewcomerPassedOver)
+    view.topology.nodes.iter().any(is_new)
 }
 
 /// If [`choose_for_restore`] finds none. The room that it asks for is generous, and the lost copy may have done with as little: so a node
@@ -270,10 +269,7 @@ fn has_only_restored(view: &ClusterView, node: NodeId) -> bool {
 
 /// Whether a node has what it takes to found a shard anew. In a cluster without backups one that has no slots needs none.
 pub fn can_restore(view: &ClusterView, shard: &v1::ShardInfo, node: &v1::NodeInfo) -> bool {
-    node.stores_backups
-        || shard.slots.is_empty()
-            && !view.topology.has_store()
-            && !bugs::active(Bug::EmptyShardNeedsStore)
+    node.stores_backups || shard.slots.is_empty() && !view.topology.has_store()
 }
 
 /// Bytes of data that a node can still take, shared with the restores that it has been given and that do not show yet.
@@ -359,7 +355,7 @@ fn load(view: &ClusterView, node: NodeId) -> usize {
 
 /// Bytes of a shard's data. The primary knows: a copy that is dead or behind may never hear that they were deleted.
 pub fn size(view: &ClusterView, shard: &v1::ShardInfo) -> u64 {
-    let primary = view.serving(shard.id()).filter(|_| !bugs::active(Bug::SizeOfDeadCopy));
+    let primary = view.serving(shard.id());
     let knows = |r: &&v1::ReplicaInfo| primary.is_none_or(|primary| primary.node == r.node());
     let status = |r: &v1::ReplicaInfo| view.status(r.node(), shard.id(), r.raft_id());
     let statuses = shard.replicas.iter().filter(knows).filter_map(status);

@@ -3,7 +3,6 @@
 
 use super::quorum::Verdict;
 use super::view::ClusterView;
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::NodeId;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -64,9 +63,7 @@ impl Undelivered {
         view: &ClusterView,
         is_heard: impl Fn(NodeId) -> bool,
     ) -> Option<NodeId> {
-        if self.gave_way_at.is_some_and(|at| now < at + self.pause())
-            || bugs::active(Bug::CutOffSentinelLeads)
-        {
+        if self.gave_way_at.is_some_and(|at| now < at + self.pause()) {
             return None;
         }
         self.stays.retain(|_, stay| leads_since < stay.left_at + OTHERS_MAX * stay.next);
@@ -83,7 +80,7 @@ impl Undelivered {
 
     fn stay_longer(&mut self, now: Duration) {
         let (least, most) = (self.pause(), STAY_MAX * self.pause());
-        for id in self.rows.keys().filter(|_| !bugs::active(Bug::LeadGoesRound)) {
+        for id in self.rows.keys() {
             let next = self.stays.get(id).map_or(least, |stay| most.min(4 * stay.next));
             self.stays.insert(*id, Stay { left_at: now, next });
         }

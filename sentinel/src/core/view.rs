@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_platform::clocks::TOLERANCE;
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::{placement, v1};
 
 use super::audits::{Audits, Difference};
@@ -141,7 +140,7 @@ impl NodeView {
 
     /// Proxies reach other nodes and not this one: what it leads, nobody can use.
     pub fn is_unreached(&self) -> bool {
-        self.is_lasting(self.left_out_since) && !bugs::active(Bug::UnreachedLeads)
+        self.is_lasting(self.left_out_since)
     }
 
     /// No proxy reaches it, whether or not they reach others.
@@ -399,8 +398,7 @@ impl ClusterView {
         let is_new = nodes.iter().all(|node| node.instance != newcomer.instance);
         let owner = nodes.iter().find(|node| is_new && node.peer_addr == newcomer.peer_addr)?.id();
         let is_only = |shard: &v1::ShardInfo| places(shard).map(v1::ReplicaInfo::node).eq([owner]);
-        (self.topology.shards.iter().any(is_only) && !bugs::active(Bug::CopiedHostTaken))
-            .then_some(owner)
+        (self.topology.shards.iter().any(is_only)).then_some(owner)
     }
 
     /// A node that moves to the address of another one says nothing of that one's folder, as a new one there does: the two
@@ -518,7 +516,7 @@ impl ClusterView {
         let primary = self.serving(shard.id()).map(|primary| primary.node);
         let leader = shard.replicas.iter().find(|r| Some(r.node()) == primary).and_then(status);
         let lacks = leader.map_or(0, |leader| leader.commit_index.saturating_sub(own.last_index));
-        lacks > v1::ReplicaStatus::KEEPS_UP_WITHIN && !bugs::active(Bug::CloggedStandbyKept)
+        lacks > v1::ReplicaStatus::KEEPS_UP_WITHIN
     }
 
     /// A replica that lives and lacks little of what its primary has committed.

@@ -1,8 +1,6 @@
 //! An entry that could not be read leaves a note for the next start, which may be weeks later. By then it may be gone, or
 //! be needed by no replica.
 
-use holdfast_proto::bugs::{self, Bug};
-
 use super::RaftEngineStore;
 use crate::log::files::is_bad_sector;
 use crate::log::{LogError, LogStore, LogWrite, readable_part};
@@ -53,9 +51,6 @@ fn drop_tails(store: &mut dyn LogStore) -> Result<(), LogError> {
             Err(LogError::Io(error)) if is_bad_sector(&error) => false,
             read => read?.last == start,
         };
-        if is_whole && bugs::active(Bug::DeadDamageStays) {
-            continue;
-        }
         // raft-engine forgets a truncation with the file that holds it, and then copies dead entries too.
         let truncate = Some(if is_whole { (index, term) } else { start });
         store.write(&[LogWrite { shard, raft_id, truncate, ..Default::default() }], true)?;

@@ -5,7 +5,6 @@
 //! that meets it is refused, or done by a thread that ends with it.
 
 use crate::log::files::{READ_BYTES_MAX, REFUSED_BYTES};
-use holdfast_proto::bugs::{self, Bug};
 use std::cell::Cell;
 use std::sync::{Mutex, PoisonError};
 
@@ -37,7 +36,7 @@ pub(super) fn bounded<T: Send>(
     if bytes as u64 > bytes_max() {
         return Err(bytes as u64);
     }
-    if bytes == SHARED_BYTES.get() || bugs::active(Bug::LongBlockKept) {
+    if bytes == SHARED_BYTES.get() {
         return Ok(read());
     }
     let found = std::thread::scope(|scope| {

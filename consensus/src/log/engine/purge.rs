@@ -10,7 +10,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use holdfast_platform::room::{self, Room};
-use holdfast_proto::bugs::{self, Bug};
 use raft_engine::internals::LogQueue;
 
 use super::{Engine, Entries, log_files, note_damaged_entry, noting_damage, read_error};
@@ -91,7 +90,6 @@ impl Purge {
     fn failure(&self, error: raft_engine::Error) -> LogError {
         if let raft_engine::Error::Io(error) = &error
             && is_bad_sector(error)
-            && !bugs::active(Bug::BadSectorNotNoted)
         {
             note_damaged_entry(&self.dir, &error.to_string());
         }

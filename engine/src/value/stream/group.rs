@@ -6,7 +6,6 @@ use super::released::Released;
 use crate::digest::{Digest, Summary};
 use crate::memory::allocated;
 use crate::value::ordered::Ordered;
-use holdfast_proto::bugs::{self, Bug};
 
 /// To renumber the owners of so many pending entries costs about as much as to delete one consumer.
 const PENDING_PER_GAP: usize = 32;
@@ -210,9 +209,7 @@ impl Group {
     /// have it, and as a primary would let in more than the others can hold.
     fn close_gaps(&mut self) {
         let count = self.consumer_count();
-        if self.consumers.len() <= 2 * count + self.pending.len() / PENDING_PER_GAP
-            || bugs::active(Bug::DeletedConsumersKeepTheirRoom)
-        {
+        if self.consumers.len() <= 2 * count + self.pending.len() / PENDING_PER_GAP {
             return;
         }
         let mut renumbered = vec![0; self.consumers.len()];
@@ -334,10 +331,8 @@ impl Group {
                 deleted.push(rank - 1);
                 deleted.len() < deleted_max
             });
-            if !bugs::active(Bug::DeletedEntriesPassedAgain) {
-                deleted.iter().rev().for_each(|rank| _ = turns.remove_at(*rank));
-                rank -= deleted.len();
-            }
+            deleted.iter().rev().for_each(|rank| _ = turns.remove_at(*rank));
+            rank -= deleted.len();
             if deleted.len() < deleted_max {
                 break;
             }
@@ -349,9 +344,6 @@ impl Group {
 
     /// Passes deleted entries in the order of their ids: in that of their turns each takes a node of the log.
     fn sift(&mut self, turns: &mut Ordered<Turn>, log: &Log) {
-        if bugs::active(Bug::DeletedEntriesPassedAgain) {
-            return;
-        }
         let ahead = log.last_id.next().and_then(|id| self.next_pending(id));
         self.first_ahead = ahead.map(|pending| pending.id);
         let mut may_be_live = log.sieve();

@@ -5,7 +5,6 @@ use crate::messages::{OrderAsker, ToExecutor};
 use holdfast_consensus::{
     CampaignError, Committed, EntryKind, ForgetError, MembershipChange, PeerProgress,
 };
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{LogIndex, NodeId, RaftId, Term};
 use holdfast_proto::v1;
 use holdfast_proto::v1::order_request::Order;
@@ -128,7 +127,6 @@ impl Group {
 
     fn are_listed(&self, shell: &Shell, ids: &[u64]) -> bool {
         ids.iter().all(|id| shell.node_of(self.shard(), RaftId(*id)) != NodeId(0))
-            || bugs::active(Bug::VoteForReplaced)
     }
 
     /// The members that are left are to go on without these.

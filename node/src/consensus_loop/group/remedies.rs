@@ -8,7 +8,6 @@ use crate::core::hosting;
 use crate::mark::{self, Note, Place};
 use crate::messages::HostEvent;
 use holdfast_consensus::{Committed, Replica};
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::frame::SetAside;
 use holdfast_proto::ids::LogIndex;
 use std::sync::atomic::Ordering;
@@ -33,7 +32,7 @@ pub(super) struct Aftermath {
 impl Aftermath {
     fn decide(&mut self, now: Duration, place: Place, at: LogIndex) {
         self.any_decision = at;
-        if place.backlog_from().is_none() && !bugs::active(Bug::PrimaryForEachRecord) {
+        if place.backlog_from().is_none() {
             (self.decision, self.until) = (at, now + AFTERMATH);
         }
     }

@@ -8,7 +8,6 @@
 use super::Clients;
 use super::client::{Client, Stall};
 use crate::core::index::ClientIndex;
-use holdfast_proto::bugs::{self, Bug};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -44,9 +43,6 @@ impl Window {
     }
 
     pub(super) fn requests(&self) -> usize {
-        if bugs::active(Bug::LongRepliesAllFetched) {
-            return WINDOW_MAX as usize;
-        }
         let by_bytes = EXPECTED_BYTES_MAX as u32 / self.reply_bytes.max(1);
         self.requests.min(by_bytes.max(WINDOW_MIN)) as usize
     }
@@ -108,8 +104,7 @@ impl Budget {
 
     fn is_overdrawn(&self) -> bool {
         let excess = || self.excess.0.load(Ordering::Relaxed);
-        self.held / 2 > self.bytes_max
-            && (excess() / self.workers > self.bytes_max || bugs::active(Bug::WorkersDoNotLend))
+        self.held / 2 > self.bytes_max && (excess() / self.workers > self.bytes_max)
     }
 
     fn is_scarce(&self) -> bool {
@@ -118,9 +113,7 @@ impl Budget {
 
     /// Replies that this client may leave unread before nothing more is processed.
     pub(super) fn unread_max(&self, client: &Client) -> usize {
-        if bugs::active(Bug::UnreadRepliesPileUp) {
-            usize::MAX
-        } else if !client.authenticated {
+        if !client.authenticated {
             STRANGER_UNREAD_BYTES_MAX
         } else if self.is_scarce() {
             SCARCE_UNREAD_BYTES_MAX
@@ -213,9 +206,7 @@ impl Clients {
 
     /// Makes room for one more that has not authenticated: the oldest of them goes.
     pub(crate) fn admit_stranger(&mut self) {
-        while self.budget.strangers.len() >= self.budget.strangers_max
-            && !bugs::active(Bug::StrangersStay)
-        {
+        while self.budget.strangers.len() >= self.budget.strangers_max {
             let Some((_, index)) = self.budget.strangers.pop_first() else { return };
             self.cut_off(index);
         }

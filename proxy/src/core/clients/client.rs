@@ -16,7 +16,6 @@ use crate::core::commands::{
 use crate::core::index::ShardIndex;
 use crate::core::upstream::Handle;
 use bytes::BytesMut;
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::command::{CommandSpec, Edition};
 use holdfast_proto::frame::{Watch, flags};
 use holdfast_proto::resp::{Decoder, RawRequest};
@@ -343,7 +342,7 @@ impl Client {
         self.processed_bytes += processed_bytes;
         let is_moved =
             rest.is_empty() || self.processed_bytes > KEPT_BUFFER_BYTES.max(3 * rest.len());
-        if is_moved && !bugs::active(Bug::ProcessedInputKept) {
+        if is_moved {
             (self.input, self.processed_bytes) = (BytesMut::from(&rest[..]), 0);
         } else {
             self.input = rest;

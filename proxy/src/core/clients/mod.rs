@@ -23,7 +23,6 @@ pub(crate) use withheld::Place;
 use super::ClientKey;
 use super::upstream::Asker;
 use bytes::BytesMut;
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::migration::LOADER_NAME;
 use holdfast_proto::resp::{Decoded, Decoder, Limits, RawRequest, encode};
 use std::collections::BTreeMap;
@@ -362,8 +361,7 @@ impl Clients {
             // Each turn renews its activity, for as long as its buffers last.
             let lingers = !client.authenticated
                 && client.has_flooded
-                && now_us > client.created_us + UNAUTHENTICATED_TIMEOUT_US
-                && !bugs::active(Bug::StrangersTakeTurnsForEver);
+                && now_us > client.created_us + UNAUTHENTICATED_TIMEOUT_US;
             limit_us > 0 && idle_us > limit_us && !waits || lingers
         });
     }

@@ -4,7 +4,6 @@
 //! But thousands that have left behind slow commands would then hold their shard for as long as they like.
 
 use super::{Client, Clients, Stall};
-use holdfast_proto::bugs::{self, Bug};
 
 /// In a second; the slowest disks give more.
 const REPLIES_MIN: u32 = 10;
@@ -22,7 +21,7 @@ pub(super) struct Pace {
 impl Client {
     /// It has waited so long that the rest of what it has sent goes with it, if it leaves.
     pub(crate) fn crawls(&self) -> bool {
-        self.pace.slow_seconds >= SLOW_SECONDS_MAX && !bugs::active(Bug::ParkedNeverLeave)
+        self.pace.slow_seconds >= SLOW_SECONDS_MAX
     }
 }
 

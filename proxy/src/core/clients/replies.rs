@@ -2,7 +2,6 @@
 
 use super::client::Client;
 use bytes::BytesMut;
-use holdfast_proto::bugs;
 use std::collections::VecDeque;
 
 /// A place in the reply queue.
@@ -69,7 +68,7 @@ impl Client {
         let offset = number.wrapping_sub(self.first_reply) as usize;
         let Some(item) = self.replies.get_mut(offset) else { return };
         let muted = matches!(item, Item::Muted);
-        let early = offset > 0 && !bugs::active(bugs::Bug::RepliesOutOfOrder);
+        let early = offset > 0;
         self.window.note_reply(reply.len());
         if early {
             let reply = if muted { BytesMut::new() } else { BytesMut::from(reply) };

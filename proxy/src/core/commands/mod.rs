@@ -53,7 +53,6 @@ use crate::core::allowance::{STEPS_PER_DROPPED_REPLY, STEPS_PER_REPLY_BYTE};
 use crate::core::index::ClientIndex;
 use crate::core::{WorkerCore, respond, stats};
 use bytes::BytesMut;
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::command::{self, CommandSpec, Edition, Plan, UnknownCommand, flag};
 use holdfast_proto::resp::{RawRequest, encode};
 use local::{Handler, LocalCommand, SENTINEL, debug_object, handler_of, may_debug};
@@ -383,9 +382,7 @@ impl WorkerCore {
 fn takes_words(Resolved { spec, handler, .. }: Resolved) -> bool {
     let takes_data = matches!(spec.name, "echo" | "ping" | "cluster|keyslot" | "client|tracking")
         || spec.name.starts_with("command");
-    matches!(handler, Handler::Local(_) | Handler::Gather(_))
-        && !takes_data
-        && !bugs::active(Bug::LongWordsQuoted)
+    matches!(handler, Handler::Local(_) | Handler::Gather(_)) && !takes_data
 }
 
 /// EVAL, FCALL and their kin: they call commands of their own.

@@ -15,7 +15,6 @@ use crate::core::upstream::{Kind, Owner, Request, is_single_key};
 use crate::core::{WorkerCore, respond};
 use bytes::BytesMut;
 use holdfast_proto::acl::{split_caller, split_rules};
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::command::{self, CommandSpec};
 use holdfast_proto::frame::{AnswerStatus, ReadOp, RecordOp, flags};
 use holdfast_proto::resp::{Args, RawRequest, encode, parse_array};
@@ -122,9 +121,7 @@ impl WorkerCore {
         let map = self.upstream.map();
         let client =
             self.clients.get_mut(index).filter(|client| client.map_epoch != map.epoch as u32)?;
-        if let Some(reply) =
-            client.last_outstanding().filter(|_| !bugs::active(Bug::OrderLostInMove))
-        {
+        if let Some(reply) = client.last_outstanding() {
             return Some(reply);
         }
         client.map_epoch = map.epoch as u32;

@@ -15,7 +15,6 @@ use crate::core::upstream::{Asker, Handle, Owner};
 use crate::core::upstream::{Draft, READ_COMMAND, REQUEST_OVERHEAD_BYTES, WRITE_COMMAND};
 use crate::core::{WorkerCore, respond};
 use bytes::{Bytes, BytesMut};
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::frame::flags;
 use holdfast_proto::resp::reply::{self, Value};
 use holdfast_proto::resp::{RawRequest, ReplyScanner, encode};
@@ -180,10 +179,7 @@ impl WorkerCore {
     /// Of a request for all shards: this worker holds a copy for each, and so does a node that has them all.
     fn copies_bytes_max(&self, resolved: Resolved, shards: usize) -> usize {
         let of_worker = self.clients.budget.bytes_max;
-        if bugs::active(Bug::LongRequestToAllShards) {
-            usize::MAX
-        } else if matches!(resolved.spec.name, "script|load" | "function|load" | "function|restore")
-        {
+        if matches!(resolved.spec.name, "script|load" | "function|load" | "function|restore") {
             // So much of it the shards have for code.
             let room = Some(self.settings.maxmemory as usize / 4).filter(|bytes| *bytes > 0);
             let of_proxy = of_worker.saturating_mul(self.config.worker_count.max(1) as usize);

@@ -21,7 +21,6 @@ use crate::core::{Action, Stats, WorkerCore, respond};
 use bytes::{Buf, Bytes, BytesMut};
 use holdfast_platform::names::{Aging, PREFIX_STEPS_MAX, prefixes_of};
 use holdfast_proto::acl::split_caller;
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::command::{self, CommandSpec};
 use holdfast_proto::frame::flags;
 use holdfast_proto::frame::push::{Topic, invalidated_keys};
@@ -143,7 +142,7 @@ impl TrackingTable {
     /// Makes room when there are too many keys.
     fn take_surplus(&mut self, memory_max: usize) -> Option<(Bytes, Readers)> {
         let memory = self.bytes + self.keys.len() * KEY_BYTES + self.items * READER_BYTES;
-        let fits = memory <= memory_max || bugs::active(Bug::TrackingBeyondProxy);
+        let fits = memory <= memory_max;
         if fits && self.keys.len() <= KEYS_MAX && self.bytes <= KEYS_BYTES_MAX {
             return None;
         }
@@ -228,7 +227,6 @@ impl WorkerCore {
         let tracking = self.clients.get(client).and_then(|client| client.tracking.as_deref());
         let told = tracking.filter(|it| it.mode == Mode::Broadcast).and_then(|it| it.told_before);
         told.is_some_and(|next| next.wrapping_sub(reply).cast_signed() > 0)
-            && !bugs::active(Bug::BroadcastOvertakesReply)
     }
 
     /// A reply was made of keys read earlier: the client may not keep them.
@@ -342,7 +340,7 @@ impl WorkerCore {
             tracking.told_before = Some(next_reply);
         }
         let target = tracking.redirect;
-        let is_broken = tracking.broken && !bugs::active(Bug::BrokenRedirectGoesOn);
+        let is_broken = tracking.broken;
         if target == 0 {
             return self.tell_to_forget(index, false, keys, writer);
         }
@@ -425,7 +423,7 @@ impl WorkerCore {
     pub(crate) fn end_tracking(&mut self, index: ClientIndex, tracking: Option<Box<Tracking>>) {
         let was_last = tracking.is_some() && self.tracking.clients.len() == 1;
         self.stop_tracking(index, tracking);
-        if was_last && !bugs::active(Bug::TrackingBeyondProxy) {
+        if was_last {
             (self.tracking.keys, self.tracking.items, self.tracking.bytes) = Default::default();
         }
     }

@@ -17,7 +17,6 @@ use crate::core::upstream::{Draft, READ_COMMAND};
 use crate::core::upstream::{Handle, Kind, Owner};
 use crate::core::{ClientKey, WorkerCore, respond, stats};
 use bytes::{BufMut, Bytes, BytesMut};
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::command::{self, Edition, flag};
 use holdfast_proto::frame::{RecordOp, flags};
 use holdfast_proto::placement::Placement;
@@ -505,9 +504,6 @@ impl WorkerCore {
         let requests: Vec<RawRequest> = transaction.requests().cloned().collect();
         let mut budget = Budget::for_checking(requests.iter().map(|it| it.raw.len()).sum());
         for (position, request) in requests.into_iter().enumerate() {
-            if bugs::active(Bug::RecheckOfExecUnbounded) {
-                budget = Budget::for_checking(request.raw.len());
-            }
             let Some(error) = self.refusal_in_exec(index, &request, &mut budget) else { continue };
             let Some(client) = self.clients.get_mut(index) else { return };
             let Some(transaction) = &mut client.transaction else { return };
@@ -532,7 +528,7 @@ impl WorkerCore {
             bytes += queued.len_bytes(&client.account, rules.as_deref());
             bytes <= TRANSACTION_BYTES_MAX
         });
-        if !fits && !bugs::active(Bug::GrownRulesNotCounted) {
+        if !fits {
             transaction.abort();
         }
     }
@@ -728,7 +724,7 @@ impl Transaction {
 
     /// Bytes of the queued commands.
     pub(crate) fn len_bytes(&self) -> usize {
-        self.bytes + if bugs::active(Bug::QueueUncounted) { 0 } else { self.overhead_bytes }
+        self.bytes + self.overhead_bytes
     }
 
     /// Would EXEC change anything?

@@ -6,7 +6,6 @@
 use crate::core::clients::Stall;
 use crate::core::index::ClientIndex;
 use crate::core::{BACKLOG_US, WorkerCore};
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::resp::RawRequest;
 use std::collections::VecDeque;
 
@@ -33,8 +32,7 @@ struct Load {
 
 impl Load {
     fn admits(&self, turn: Turn) -> bool {
-        (!turn.is_write || self.writes < UNDER_WAY_MAX || bugs::active(Bug::LoadsPileUp))
-            && (self.bytes < BYTES_MAX || bugs::active(Bug::LongRequestToAllShards))
+        (!turn.is_write || self.writes < UNDER_WAY_MAX) && (self.bytes < BYTES_MAX)
     }
 
     fn add(&mut self, turn: Turn) {

@@ -7,7 +7,6 @@ use crate::core::index::ClientIndex;
 use crate::core::{WorkerCore, respond};
 use bytes::Bytes;
 use holdfast_proto::acl::{self, Caller, Denied, User};
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::command::{self, CommandSpec};
 use holdfast_proto::frame::UnblockReason;
 use holdfast_proto::frame::push;
@@ -97,18 +96,14 @@ impl Account {
 
     /// Whether a command of this handler takes rules to its shard that are slow to read, however short it is itself.
     pub(super) fn makes_heavy(&self, handler: Handler) -> bool {
-        matches!(handler, Handler::Script)
-            && self.permissions.len() >= LONG_RULES_BYTES
-            && !bugs::active(Bug::LongRulesPileUp)
+        matches!(handler, Handler::Script) && self.permissions.len() >= LONG_RULES_BYTES
     }
 
     /// Whether it may run a command, and the steps that this has taken. What takes too long to find out is denied.
     pub(crate) fn check(&self, spec: &CommandSpec, args: &[&[u8]]) -> (Result<(), Denied>, usize) {
         let bytes: usize = args.iter().map(|arg| arg.len()).sum();
         let mut budget = Budget::for_checking(bytes);
-        let is_unbounded = bugs::active(Bug::SelectorsUnbounded);
-        let found =
-            self.user.check_paying(spec, args, &mut |steps| budget.pay(steps) || is_unbounded);
+        let found = self.user.check_paying(spec, args, &mut |steps| budget.pay(steps));
         (found, budget.used)
     }
 
@@ -325,9 +320,7 @@ impl WorkerCore {
 
     fn recheck_clients(&mut self) {
         let indexes: Vec<ClientIndex> = self.clients.iter().map(|(index, _)| index).collect();
-        let is_unbounded = bugs::active(Bug::AllSubscriptionsRechecked);
-        let mut budget =
-            Budget { max: if is_unbounded { usize::MAX } else { RECHECK_STEPS_MAX }, used: 0 };
+        let mut budget = Budget { max: RECHECK_STEPS_MAX, used: 0 };
         let mut pay = |steps| budget.pay(steps);
         let mut keeps_channels = BTreeMap::new();
         for index in indexes {
@@ -357,8 +350,7 @@ impl WorkerCore {
     /// Ends a blocked command that its user may not run any more, as if its time were up: an element that is on its way still arrives.
     fn end_forbidden_wait(&mut self, index: ClientIndex, pay: &mut impl FnMut(usize) -> bool) {
         let Some(client) = self.clients.get(index) else { return };
-        let Some(handle) = client.blocked.filter(|_| !bugs::active(Bug::WaiterKeepsItsRights))
-        else {
+        let Some(handle) = client.blocked else {
             return;
         };
         let Some(body) = self.upstream.body_of(handle) else { return };
@@ -428,9 +420,7 @@ impl WorkerCore {
         args: &[&[u8]],
     ) -> Result<(), String> {
         let (found, steps) = account.check(spec, args);
-        if !bugs::active(Bug::AclMatchingIsFree) {
-            self.book_local_work(index, steps);
-        }
+        self.book_local_work(index, steps);
         let Err(denied) = found else {
             return account.user.check_sort(spec, args).map_err(str::to_owned);
         };
@@ -479,9 +469,7 @@ impl WorkerCore {
         let Err(denied) = account.user.check_paying(spec, &args, &mut |steps| budget.pay(steps))
         else {
             let error = account.user.check_sort(spec, &args).err();
-            return error
-                .filter(|_| !bugs::active(Bug::SortKeepsItsRights))
-                .map(respond::error_bytes);
+            return error.map(respond::error_bytes);
         };
         if budget.pay(REFUSAL_STEPS) {
             self.note_denial(index, &account, spec, &args, denied);

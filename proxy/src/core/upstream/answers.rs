@@ -7,7 +7,6 @@ use super::{Event, LinkState, REQUEST_OVERHEAD_BYTES, Upstream};
 use crate::core::Action;
 use crate::core::index::{LinkIndex, RequestIndex, ShardIndex};
 use bytes::Buf;
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::frame::{AnswerRef, AnswerStatus, FrameError, RUNS_LONG, Response};
 use holdfast_proto::ids::{NodeId, Term};
 
@@ -24,9 +23,7 @@ impl Upstream {
                 if self.links[link].node == *node {
                     self.clear_lost_reads(*shard, *term);
                     // What it has said of its disks before may be of an earlier term; it says so again if it holds.
-                    if !bugs::active(Bug::FullDisksOfFormerTerm) {
-                        self.router.note_room(self.now_us, *shard, *node, false);
-                    }
+                    self.router.note_room(self.now_us, *shard, *node, false);
                 }
                 self.learn_primary(*shard, *term, *node);
             }

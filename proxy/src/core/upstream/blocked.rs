@@ -6,7 +6,6 @@ use super::{Draft, REQUEST_OVERHEAD_BYTES, Upstream};
 use crate::core::index::{LinkIndex, RequestIndex, ShardIndex};
 use crate::core::stats::NO_COMMAND;
 use bytes::{BufMut, Bytes, BytesMut};
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::command;
 use holdfast_proto::frame::{RecordOp, UnblockReason};
 use holdfast_proto::resp::parse_array;
@@ -23,8 +22,7 @@ impl Upstream {
         }
         let shard = self.requests.get(index).shard;
         // A later primary has suspended it for want of a link, until it comes again.
-        let is_late =
-            self.is_former_primary(shard, link) && !bugs::active(Bug::FormerPrimaryKeepsWaiter);
+        let is_late = self.is_former_primary(shard, link);
         let request = self.requests.get_mut(index);
         request.progress = if is_late { Progress::Waiting } else { Progress::Blocked };
         if !std::mem::replace(&mut request.was_blocked, true) {
@@ -101,10 +99,7 @@ impl Upstream {
     /// Ends the wait of a blocking command. One that is not known to wait yet may have taken an element,
     /// which must not be lost: its answer is waited for.
     pub(crate) fn unblock_now_or_when_blocked(&mut self, handle: Handle, reason: UnblockReason) {
-        if self.requests.resolve(handle).is_some()
-            && !self.unblock(handle, reason)
-            && !bugs::active(Bug::WaitUnderWayKeepsItsRights)
-        {
+        if self.requests.resolve(handle).is_some() && !self.unblock(handle, reason) {
             self.requests.get_mut(handle.index).wait_ends = Some(reason);
         }
     }

@@ -8,7 +8,6 @@ use super::{Event, LinkState, Session, Upstream};
 use crate::core::index::{LinkIndex, RequestIndex, ShardIndex};
 use crate::core::{Action, respond};
 use bytes::Bytes;
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::frame::{ReadOp, RecordOp, flags};
 use holdfast_proto::ids::{NodeId, ShardId, Term};
 
@@ -139,7 +138,6 @@ impl Upstream {
         if still_us > STANDSTILL_US
             && self.now_us > 0
             && (self.respite_us == 0 || now_us >= self.respite_us + self.config.hold_deadline_us)
-            && !bugs::active(Bug::GivenUpOnWaking)
         {
             self.respite_us = now_us + still_us.min(RESPITE_MAX_US);
         }
@@ -265,9 +263,6 @@ impl Upstream {
             }
             index = next;
         }
-        if bugs::active(Bug::HeldBackForEver) {
-            return;
-        }
         // Writes that were sent leave something in their place, so there may be no room for long.
         let now_us = self.now_us;
         let stalled = &mut self.router.shards[shard_index].stalled_clients;
@@ -316,7 +311,6 @@ impl Upstream {
             request.outlived = request.outlived.saturating_add(std::mem::take(&mut request.lost));
         }
         request.outlived >= PRIMARIES_PER_READ * BLAME_BROKEN
-            && !bugs::active(Bug::DeadlyReadResent)
     }
 
     /// Ends a request with an error made here. A write that was sent stays in its lane as a
@@ -326,7 +320,7 @@ impl Upstream {
         let read = matches!(request.kind, Kind::Read(_));
         let unexecuted =
             request.attempts == 0 || read && request.kind != Kind::Read(ReadOp::Publish);
-        let unexecuted_text = unexecuted || bugs::active(Bug::UnknownCalledFailed);
+        let unexecuted_text = unexecuted;
         let text = if unexecuted_text { respond::SHARD_DOWN } else { respond::OUTCOME_UNKNOWN };
         self.router.shards[request.shard].outage.failed += 1;
         self.counters.failed += 1;
@@ -355,9 +349,7 @@ impl Upstream {
 
     /// A write of a backlog is put off, and so is all behind it in its lane, though the shard says only `Gap` of that.
     pub(crate) fn note_held_lane(&mut self, tag: u64) {
-        if let Some(request) = self.requests.of_tag(tag).map(|index| self.requests.get(index))
-            && !bugs::active(Bug::DepartedStayInLane)
-        {
+        if let Some(request) = self.requests.of_tag(tag).map(|index| self.requests.get(index)) {
             self.held_lanes.entry(request.slot).or_insert(request.seq);
         }
     }
@@ -389,7 +381,7 @@ impl Upstream {
 
     /// What is stuck at a primary is not sent to the next one if its client has left: it may be as deadly as what holds it up.
     pub(crate) fn abandon_stuck(&mut self, is_connected: impl Fn(Asker) -> bool) {
-        if self.now_us < self.stuck_look_us || bugs::active(Bug::DepartedSentAgain) {
+        if self.now_us < self.stuck_look_us {
             return;
         }
         self.stuck_look_us = self.now_us + STUCK_LOOK_US;

@@ -6,7 +6,6 @@ use super::request::{Handle, Kind, Owner, Request};
 use super::{Draft, Upstream, WRITE_COMMAND};
 use crate::core::stats::NO_COMMAND;
 use bytes::Bytes;
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::slot::Slot;
 use std::collections::BTreeMap;
 
@@ -46,8 +45,7 @@ impl Upstream {
         let bytes = usize::from(kept.bytes);
         if bytes >= if total < CROWDED_BYTES { LONG_BYTES } else { CROWDED_LONG_BYTES } {
             let next_seq = self.lanes.lane(request.slot).next_seq;
-            let is_urgent = bytes >= URGENT_BYTES
-                || (kept.replies >= URGENT_REPLIES && !bugs::active(Bug::TinyRepliesWaitTheirTurn));
+            let is_urgent = bytes >= URGENT_BYTES || (kept.replies >= URGENT_REPLIES);
             self.long_replies.slots.insert(request.slot, (next_seq, is_urgent));
         }
     }

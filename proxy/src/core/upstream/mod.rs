@@ -41,7 +41,6 @@ pub(crate) use router::Router;
 use super::{Action, respond};
 use crate::core::index::{ClientIndex, LinkIndex, RequestIndex, ShardIndex};
 use bytes::{Bytes, BytesMut};
-use holdfast_proto::bugs;
 use holdfast_proto::command::{CommandSpec, flag};
 use holdfast_proto::frame::push::Origin;
 use holdfast_proto::frame::{
@@ -340,7 +339,7 @@ impl Upstream {
         }
         let tag = self.requests.renew_tag(index);
         let anew = self.requests.get(index).attempts == 0;
-        if anew || bugs::active(bugs::Bug::NewSeqOnResend) {
+        if anew {
             self.take_seq(index);
         }
         if !anew {
@@ -521,7 +520,7 @@ impl Upstream {
         if self.has_no_room(shard) {
             return Some(shard);
         }
-        if len < LONG_BYTES || bugs::active(bugs::Bug::LongScriptsToEveryShard) {
+        if len < LONG_BYTES {
             return None;
         }
         let shards = self.map().serving_shards();

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 
 use holdfast_proto::acl::{self, User};
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::v1;
 use holdfast_proto::v1::access_change::Step;
 
@@ -245,7 +244,7 @@ impl Access {
         rules.apply(&format!("#{new}")).map_err(|error| invalid(error.to_string()))?;
         let stem = format!("{OLD}{}-", time_ms / 1000);
         // Below that level two users who were rotated in one second got the same names.
-        let is_unique = level >= 22 && !bugs::active(Bug::FormerPasswordsNamedAlike);
+        let is_unique = level >= 22;
         let given = self.credentials.iter().filter(|_| is_unique);
         let last = given.filter_map(|it| it.name.strip_prefix(&stem)?.parse::<u32>().ok()).max();
         for (number, hash) in (u64::from(last.unwrap_or(0)) + 1..).zip(old) {

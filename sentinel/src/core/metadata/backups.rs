@@ -1,7 +1,6 @@
 //! What the metadata know of backups: the one under way, whatever becomes of the sentinel that leads, and
 //! the last ones. What is in the store is the store's to tell.
 
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::parameters::Schedule;
 use holdfast_proto::v1;
 use jiff::Timestamp;
@@ -151,7 +150,7 @@ impl Backups {
             .filter(|ms| *ms > 0 && !is_to_come(*ms, now_ms))
             .max()
             .filter(|ms| !self.is_done(*ms, now_ms));
-        let is_owed = is_kept && self.owed_from > 0 && !bugs::active(Bug::BackupOwedByDate);
+        let is_owed = is_kept && self.owed_from > 0;
         // Due at the first moment that is not done.
         self.wanted(dated_ms.or_else(|| is_owed.then_some(self.scheduled_until_ms + 1))?, now_ms)
     }
@@ -196,10 +195,7 @@ impl Backups {
         let is_recent = |it: &&v1::Backup| {
             (1..=now_ms).contains(&it.ended_ms) && now_ms < it.ended_ms + 24 * HOUR_MS
         };
-        let counts = |it: &&v1::Backup| {
-            it.error.is_empty()
-                && (followed_ms.contains(&it.due_ms) || bugs::active(Bug::AnyBackupDelaysGap))
-        };
+        let counts = |it: &&v1::Backup| it.error.is_empty() && (followed_ms.contains(&it.due_ms));
         let made = || self.backups.iter().filter(is_recent).filter(counts);
         let Some((last, more)) = made().next_back().zip(made().count().checked_sub(AT_ONCE)) else {
             return true;

@@ -1,6 +1,5 @@
 //! Entries of the sentinels' log. Tags are part of the disk format: never reuse one.
 
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::v1;
 
 /// One entry: who it is about is inside the command, when it was proposed is here.
@@ -145,7 +144,7 @@ pub struct RegisterNode {
 
 impl RegisterNode {
     pub fn new(node: v1::NodeInfo) -> Self {
-        Self { node: Some(node), displaces: !bugs::active(Bug::DisplacedNodeGone) }
+        Self { node: Some(node), displaces: true }
     }
 }
 

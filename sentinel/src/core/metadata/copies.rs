@@ -6,7 +6,6 @@
 //! group is told, so no two leaders of the sentinels can order contrary changes. It is taken back only by another one
 //! of the same kind: the heir leaves, and is listed until the group has let it go, whichever of the two it counts by then.
 
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::v1;
 use holdfast_proto::v1::{NodeDuty, PersistenceMode, ReplicaRole, VoteFrom};
 
@@ -59,7 +58,7 @@ pub fn only_leaver(shard: &v1::ShardInfo) -> Option<&v1::ReplicaInfo> {
 /// Whether a group of two voters, of which the shard does not list one, goes on without that: it has two places, or one and no leaver.
 pub fn outvotes_unlisted(shard: &v1::ShardInfo) -> bool {
     match places(shard).count() {
-        1 => !is_changing(shard) && !bugs::active(Bug::FailedLeaverWaitedFor),
+        1 => !is_changing(shard),
         count => count == 2,
     }
 }

@@ -1,7 +1,6 @@
 //! What the metadata may hold, so that they fit into every message that must carry them.
 
 pub(super) use holdfast_proto::acl::USER_LEN_MAX;
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::sentinel_client::MESSAGE_LEN_BYTES_MAX;
 use holdfast_proto::slot::SLOT_COUNT;
 use holdfast_proto::v1;
@@ -58,7 +57,7 @@ pub(super) fn cut(mut text: String) -> String {
 
 pub(super) fn check_length(spec: &v1::ClusterSpec) -> Result<(), Rejection> {
     let len = spec.encoded_len();
-    let fits = len <= SPEC_LEN_MAX || bugs::active(Bug::MetadataUnbounded);
+    let fits = len <= SPEC_LEN_MAX;
     if fits { Ok(()) } else { Err(Rejection::SpecTooLong { len }) }
 }
 

@@ -1,6 +1,5 @@
 //! What is recorded of a resharding. [`ReshardStep::Commit`] alone decides whose a slot is.
 
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::migration::{self, SlotSet, slots};
 use holdfast_proto::v1;
 use holdfast_proto::v1::MovePhase;
@@ -213,9 +212,7 @@ impl Metadata {
     /// Once for each move.
     fn decide(&mut self, id: u64, phase: MovePhase) -> Result<v1::SlotTransfer, Rejection> {
         let open = self.topology_mut()?.slot_move.as_mut();
-        let again = phase == MovePhase::Committed && bugs::active(Bug::CommitTwice);
-        let open =
-            open.filter(|open| open.id == id && (open.phase() == MovePhase::Copying || again));
+        let open = open.filter(|open| open.id == id && open.phase() == MovePhase::Copying);
         let open =
             open.ok_or_else(|| Rejection::Invalid(format!("move {id} is decided already")))?;
         open.set_phase(phase);

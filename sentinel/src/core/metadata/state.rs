@@ -1,7 +1,6 @@
 //! Applies commands to the metadata. Deterministic: equal logs give equal states.
 
 use bytes::Bytes;
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::topology::REFOUNDING;
 use holdfast_proto::{acl, internal, parameters, placement, v1};
 use jiff::Timestamp;
@@ -525,7 +524,7 @@ impl Metadata {
         let spec = topology.spec.get_or_insert_default();
         // A call whose answer was lost comes again. If it were called stale, its rules would be applied to their own result.
         let is_made = |change: &v1::UserChange| spec.users.get(&change.name) == Some(&change.rules);
-        if command.changes.iter().all(is_made) && !bugs::active(Bug::UserChangedTwice) {
+        if command.changes.iter().all(is_made) {
             return Ok(Outcome::Unchanged);
         }
         for change in &command.changes {

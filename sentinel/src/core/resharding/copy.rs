@@ -6,7 +6,6 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::ShardId;
 use holdfast_proto::v1;
 use holdfast_proto::v1::move_step::Action;
@@ -66,7 +65,6 @@ impl Copy {
     /// Both shards have on disk what a commit needs, whoever leads them from now on.
     pub(super) fn is_sealed(&self) -> bool {
         self.stage == Stage::Sealed
-            || (self.stage == Stage::Frozen && bugs::active(Bug::CommitBeforeSeal))
     }
 
     /// Its slots as they may be by now: all that the source has gained may be theirs.
@@ -155,5 +153,5 @@ pub(super) fn needs_libraries(view: &ClusterView, from: ShardId, to: &v1::ShardI
     let was_restored = to.replicas.iter().any(|r| r.origin.is_some_and(|it| it.raft_id == 0));
     let has_any = |shard| Some(view.leading(shard)?.1.libraries_checksum? != 0);
     let has_missed = was_restored && (has_any(from), has_any(to.id())) == (Some(true), Some(false));
-    to.slots.is_empty() || has_missed && !bugs::active(Bug::RestoredLacksLibraries)
+    to.slots.is_empty() || has_missed
 }

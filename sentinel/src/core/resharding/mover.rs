@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{NodeId, ShardId};
 use holdfast_proto::migration::RULES_LEVEL;
 use holdfast_proto::slot::SLOT_COUNT;
@@ -242,7 +241,6 @@ impl Mover {
         let has_settled = self.settled.get(&shard).is_some_and(|(id, _)| *id >= info.slots_epoch);
         leader.slots_epoch.is_some_and(|epoch| epoch < info.slots_epoch)
             && (leader.missed_moves || !has_settled)
-            && !bugs::active(Bug::MoveHidesMissedOnes)
     }
 
     /// A shard of the transfer that has frozen or staged slots, and not for this leader.
@@ -254,9 +252,7 @@ impl Mover {
         [transfer.from(), transfer.to()].into_iter().find_map(|shard| {
             let (_, status) = view.leading(shard)?;
             // One that still replays its log may come to such steps yet.
-            if view.has_heard_serving(shard) && !status.in_move
-                || bugs::active(Bug::ForgottenMoveCommitted)
-            {
+            if view.has_heard_serving(shard) && !status.in_move {
                 self.seen_idle.insert(shard);
             }
             (!self.seen_idle.contains(&shard)).then_some((shard, status))

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::{NodeId, ShardId};
 use holdfast_proto::migration::{self, SlotSet};
 use holdfast_proto::slot::{SLOT_COUNT, Slot};
@@ -221,8 +220,7 @@ fn memory_shares(view: &ClusterView, moves: &Moves, weights: &Weights) -> Result
             return None;
         }
         // It counts only where things get worse: the share shrinks, or stays while the shard gains slots.
-        let counts = after.len() + usize::from(givers.len() > 1) > before
-            && !bugs::active(Bug::CodeNotPlanned);
+        let counts = after.len() + usize::from(givers.len() > 1) > before;
         let common = if counts { weights.beside_keys(&givers) } else { 0 };
         // No plan is quite even.
         let slack = if is_full_cache(view) { share.saturating_sub(common) / 10 } else { 0 };

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::ids::ShardId;
 use holdfast_proto::migration::SlotSet;
 use holdfast_proto::parameters::EvictPolicy;
@@ -309,7 +308,7 @@ pub(super) fn burst(
         let times: u64 = sharing
             .map(|it| 2 * u64::from(hosts(view, it, target)) + u64::from(it.id() == source))
             .sum();
-        times > 0 && would_burst(view, node, times * bytes) && !bugs::active(Bug::LargeSlotKills)
+        times > 0 && would_burst(view, node, times * bytes)
     };
     let node = view.topology.nodes.iter().filter(|_| bytes > MOVE_BYTES_MAX).find(bursts)?;
     let (id, slot, mib) = (node.id(), part.first, bytes >> 20);

@@ -19,7 +19,6 @@ use crate::core::upstream::{Asker, Handle, Kind, Upstream};
 use crate::core::{WorkerCore, respond};
 use bytes::{Bytes, BytesMut};
 use holdfast_proto::acl::User;
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::frame::push::{Message, Registration, Source, Topic};
 use holdfast_proto::frame::{ReadOp, Request as Frame};
 use holdfast_proto::glob::Allowance;
@@ -202,8 +201,7 @@ impl PubSub {
         let number = self.number + 1;
         let subscribers = self.note_change(topic, name);
         let former = subscribers.clients.get(&client).filter(|it| it.generation == generation);
-        let last_end =
-            former.filter(|_| !bugs::active(Bug::ResubscriberMisses)).map_or(0, |it| it.last_end);
+        let last_end = former.map_or(0, |it| it.last_end);
         subscribers.insert(client, Subscriber { generation, number, leaves: false, last_end });
     }
 
@@ -242,8 +240,7 @@ impl PubSub {
     fn remove_most_patterns(&mut self) -> BTreeSet<(ClientIndex, u32)> {
         let mut by_client: BTreeMap<_, Vec<Bytes>> = BTreeMap::new();
         for (name, subscribers) in &self.topics[Topic::Pattern as usize] {
-            let counts = |it: &Subscriber| !(it.leaves && bugs::active(Bug::LeavingPatternsStay));
-            for (&index, subscriber) in subscribers.clients.iter().filter(|(_, it)| counts(it)) {
+            for (&index, subscriber) in &subscribers.clients {
                 by_client.entry((index, subscriber.generation)).or_default().push(name.clone());
             }
         }
@@ -701,9 +698,7 @@ impl WorkerCore {
             self.stats.messages_repeated += 1;
             return;
         }
-        if self.matching.taken() > Allowance::STEPS_AT_A_STRETCH
-            && !bugs::active(Bug::PatternsHoldWorker)
-        {
+        if self.matching.taken() > Allowance::STEPS_AT_A_STRETCH {
             self.shed_patterns();
         }
         let topic = if message.sharded { Topic::ShardChannel } else { Topic::Channel };
@@ -764,9 +759,7 @@ impl WorkerCore {
             let Some(client) = self.clients.of_generation(index, generation).filter(|it| !it.cut)
             else {
                 // Or each of the messages that wait on the link would come here again.
-                if !bugs::active(Bug::CutOffStayReceivers) {
-                    self.pubsub.remove(topic, &Bytes::copy_from_slice(name), index);
-                }
+                self.pubsub.remove(topic, &Bytes::copy_from_slice(name), index);
                 continue;
             };
             let resp3 = client.resp3;

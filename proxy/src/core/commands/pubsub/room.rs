@@ -1,7 +1,6 @@
 //! Every node keeps every name that any client is subscribed to, and `maxmemory` does not count them. So those of all
 //! proxies together have a part of the smallest node's memory.
 
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::v1;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -60,8 +59,12 @@ impl Room {
     ) -> Option<Claim> {
         let more: usize = names.map(bytes_of).sum();
         let max = match self.share_bytes {
-            Some(share) if more > 0 && !bugs::active(Bug::NodesKeepAnyChannels) => {
-                if held + more <= MODEST_BYTES { share } else { share / 4 * 3 }
+            Some(share) if more > 0 => {
+                if held + more <= MODEST_BYTES {
+                    share
+                } else {
+                    share / 4 * 3
+                }
             }
             _ => usize::MAX,
         };

@@ -5,7 +5,6 @@ use crate::core::commands::scatter::{Spread, merge_sum, merge_values};
 use crate::core::commands::{Locator, Resolved};
 use crate::core::respond;
 use bytes::{Bytes, BytesMut};
-use holdfast_proto::bugs::{self, Bug};
 use holdfast_proto::command;
 use holdfast_proto::resp::{RawRequest, encode};
 use holdfast_proto::slot::Slot;
@@ -130,7 +129,6 @@ impl Attempt {
         }
         let (version, content) = answer.split_at(Version::LEN.min(answer.len()));
         match self.step {
-            Step::Validate if bugs::active(Bug::SnapshotNotValidated) => None,
             Step::Validate => (self.parts[part].version != version).then_some(Next::Conflict),
             _ if content.starts_with(b"-") => reply(content),
             Step::Fetch if self.bytes() + content.len() > VALUES_BYTES_MAX => {
