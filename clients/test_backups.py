@@ -1,5 +1,5 @@
 """Backups in an S3-compatible store: moto's server, on loopback. Skipped without `moto_server`
-(pip install 'moto[server,s3]') or with a program that was built without the feature `s3`."""
+(pip install 'moto[server,s3]')."""
 
 import contextlib
 import json
@@ -86,19 +86,9 @@ class Small:
         return redis.Redis.from_url(connection["uris"][0], ssl_ca_certs=connection["ca_cert"])
 
 
-def knows_s3():
-    line = [cluster.binary, "backup", "list", "--from", "s3://bucket", "--key-file", "/dev/null"]
-    tried = subprocess.run(line, capture_output=True, timeout=60, env={
-        **os.environ, "AWS_ENDPOINT_URL": "http://127.0.0.1:1", "AWS_ACCESS_KEY_ID": "test",
-        "AWS_SECRET_ACCESS_KEY": "test"})
-    return b"built without S3" not in tried.stderr
-
-
 @unittest.skipUnless(shutil.which("moto_server"), "moto_server is not installed")
 class Backups(unittest.TestCase):
     def test_a_bucket_holds_backups_like_a_folder(self):
-        if not knows_s3():
-            self.skipTest("built without the feature s3")
         with contextlib.ExitStack() as stack:
             folder = pathlib.Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="holdfast-s3-")))
             address = stack.enter_context(s3_server())

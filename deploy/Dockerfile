@@ -6,7 +6,7 @@ WORKDIR /src
 COPY . .
 RUN host=$(rustc -vV | sed -n 's/^host: //p') \
     && CARGO_PROFILE_RELEASE_STRIP=debuginfo RUSTFLAGS="-C target-feature=+crt-static" \
-       cargo build --release --locked --bin holdfast --features holdfast-cli/s3 --target "$host" \
+       cargo build --release --locked --bin holdfast --target "$host" \
     && cp "target/$host/release/holdfast" /holdfast
 
 FROM scratch

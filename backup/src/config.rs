@@ -39,7 +39,6 @@ impl StoreConfig {
     }
 }
 
-#[cfg(feature = "s3")]
 /// The content of a credentials file.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]

@@ -1,6 +1,5 @@
 //! The folder or bucket that backups are in.
 
-#[cfg(feature = "s3")]
 mod bucket;
 mod folder;
 
@@ -10,8 +9,6 @@ use crate::error::BackupError;
 use crate::manifest::{self, Manifest};
 use crate::retention::Holds;
 use bytes::Bytes;
-#[cfg(not(feature = "s3"))]
-use no_bucket as bucket;
 
 /// Why the store did not do something.
 #[derive(Debug)]
@@ -405,83 +402,6 @@ impl Pieces {
         match self {
             Self::Folder(pieces) => pieces.next().await,
             Self::Bucket(pieces) => pieces.next().await,
-        }
-    }
-}
-
-/// What stands for buckets in a build without them.
-#[cfg(not(feature = "s3"))]
-mod no_bucket {
-    use super::{Failure, Object};
-    use crate::{BackupError, StoreConfig};
-    use bytes::Bytes;
-
-    /// There is none.
-    #[derive(Clone)]
-    pub(super) enum Bucket {}
-    pub(crate) enum Upload {}
-    pub(crate) enum Pieces {}
-
-    impl Bucket {
-        pub(super) fn open(config: &StoreConfig, _: &str, _: &str) -> Result<Self, BackupError> {
-            let reason = "this program was built without S3 (feature `s3`)".to_owned();
-            Err(BackupError::Url { url: config.store.clone(), reason })
-        }
-
-        pub(super) async fn put(&self, _: &str, _: Vec<u8>) -> Result<(), Failure> {
-            match *self {}
-        }
-
-        pub(super) async fn get(&self, _: &str) -> Result<Bytes, Failure> {
-            match *self {}
-        }
-
-        pub(super) async fn upload(&self, _: &str, _: u64) -> Result<Upload, Failure> {
-            match *self {}
-        }
-
-        pub(super) async fn read(&self, _: &str) -> Result<Pieces, Failure> {
-            match *self {}
-        }
-
-        pub(super) async fn folders(&self, _: &str) -> Result<Vec<String>, Failure> {
-            match *self {}
-        }
-
-        pub(super) async fn fold_objects<T>(
-            &self,
-            _: &str,
-            _: impl Fn(&mut T, Object),
-        ) -> Result<T, Failure> {
-            match *self {}
-        }
-
-        pub(super) async fn delete(&self, _: &str) -> Result<(), Failure> {
-            match *self {}
-        }
-
-        pub(super) async fn delete_folder(&self, _: &str) -> Result<u64, Failure> {
-            match *self {}
-        }
-    }
-
-    impl Upload {
-        pub(super) async fn write(&mut self, _: Bytes) -> Result<(), Failure> {
-            match *self {}
-        }
-
-        pub(super) async fn finish(self) -> Result<(), Failure> {
-            match self {}
-        }
-
-        pub(super) async fn abort(self) {
-            match self {}
-        }
-    }
-
-    impl Pieces {
-        pub(super) async fn next(&mut self) -> Option<Result<Bytes, Failure>> {
-            match *self {}
         }
     }
 }

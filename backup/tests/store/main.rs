@@ -1,4 +1,4 @@
-//! Objects on their way into a store and back: a folder, and with the feature `s3` a bucket of moto's server.
+//! Objects on their way into a store and back: a folder, and a bucket of moto's server.
 
 #![allow(clippy::unwrap_used)] // Helpers of tests are tests.
 
@@ -273,5 +273,4 @@ fn other_places_are_refused() {
     }
 }
 
-#[cfg(feature = "s3")]
 mod bucket;
