@@ -11,6 +11,7 @@
 mod messages;
 mod orders;
 
+use holdfast_proto::rng::Rng;
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
@@ -48,7 +49,7 @@ const FOUNDING_TICKS: u32 = 3;
 pub struct Replica {
     pub(crate) cfg: ReplicaConfig,
     pub(crate) raw: RawNode<GroupStorage>,
-    rng: u64,
+    rng: Rng,
     /// Gathered until the next `ready`.
     pub(crate) out: Outputs,
 
@@ -186,7 +187,7 @@ impl Replica {
             &crate::effects::logger(cfg.shard),
         )?;
         let mut replica = Self {
-            rng: cfg.seed ^ cfg.raft_id.0.wrapping_mul(0x9e37_79b9_7f4a_7c15),
+            rng: Rng::new(cfg.seed ^ cfg.raft_id.0.wrapping_mul(0x9e37_79b9_7f4a_7c15)),
             out: Outputs::default(),
             last_tick: cfg.start,
             quiet: (0, 0),
@@ -688,13 +689,8 @@ impl Replica {
 
     /// A new election timeout in [n, 2n) ticks, from the seed.
     fn draw_election_timeout(&mut self) {
-        // splitmix64
-        self.rng = self.rng.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.rng;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         let n = self.cfg.election_ticks;
-        self.election_timeout = n + ((z ^ (z >> 31)) % n as u64) as usize;
+        self.election_timeout = n + self.rng.index(n);
     }
 
     pub(crate) fn is_stopped(&self) -> bool {

@@ -12,11 +12,11 @@ use holdfast_consensus::log::engine::{RaftEngineOptions, RaftEngineStore};
 use holdfast_consensus::log::memory::MemoryStore;
 use holdfast_consensus::log::side_record::{Decision, SideRecord, SyncedTo};
 use holdfast_consensus::log::writer::{LogWriter, LogWriterConfig, SyncPolicy};
-use holdfast_consensus::testing::Rng;
 use holdfast_consensus::{
     CheckpointMeta, Entry, HardState, LogReader, LogStore, LogWrite, Recovery, StoredState,
 };
 use holdfast_proto::ids::{LogIndex, RaftId, ShardId, Term};
+use holdfast_proto::rng::Rng;
 use holdfast_proto::v1;
 
 const SMALL: RaftEngineOptions = RaftEngineOptions { file_bytes: 64 << 10, purge_bytes: 256 << 10 };
@@ -113,7 +113,7 @@ fn next_write(rng: &mut Rng, raft_id: u64, state: &StoredState) -> LogWrite {
 fn raft_engine_holds_what_the_model_holds_across_restarts_and_purges() {
     for seed in 0..6 {
         let dir = tempfile::tempdir().unwrap();
-        let mut rng = Rng(seed);
+        let mut rng = Rng::new(seed);
         let mut model = MemoryStore::new();
         let mut store = open(dir.path());
         let shards = [ShardId(0), ShardId(1), ShardId(7)];
@@ -640,7 +640,7 @@ fn a_log_cut_at_any_byte_holds_one_of_its_states() {
     let dir = tempfile::tempdir().unwrap();
     let shard = ShardId(4);
     let mut store = open(dir.path());
-    let mut rng = Rng(5);
+    let mut rng = Rng::new(5);
     let mut write = start(shard, 1);
     let mut states = vec![None];
     for _ in 0..25 {

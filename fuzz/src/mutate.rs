@@ -2,35 +2,17 @@
 
 use bytes::BytesMut;
 use holdfast_proto::resp::{Decoded, Limits, decode_request, encode};
+use holdfast_proto::rng::Rng;
 
 /// Inputs stay below this.
 const INPUT_LEN_MAX: usize = 16 * 1024;
 
-/// SplitMix64.
-#[derive(Clone, Debug)]
-pub struct Rng(pub u64);
-
-impl Rng {
-    pub fn draw(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
-    }
-
-    /// Below `bound`; 0 if that is 0.
-    pub fn below(&mut self, bound: usize) -> usize {
-        (self.draw() % bound.max(1) as u64) as usize
-    }
-}
-
 /// A changed copy of `input`; `other` is another input to take pieces from.
 pub fn mutate(input: &[u8], other: &[u8], resp: bool, rng: &mut Rng) -> Vec<u8> {
     let mut output = input.to_vec();
-    let changes = 1 + rng.below(4);
+    let changes = 1 + rng.index(4);
     for _ in 0..changes {
-        if resp && rng.below(4) > 0 {
+        if resp && rng.index(4) > 0 {
             output = mutate_requests(&output, other, rng);
         } else {
             mutate_bytes(&mut output, other, rng);
@@ -41,24 +23,24 @@ pub fn mutate(input: &[u8], other: &[u8], resp: bool, rng: &mut Rng) -> Vec<u8> 
 }
 
 fn mutate_bytes(bytes: &mut Vec<u8>, other: &[u8], rng: &mut Rng) {
-    let at = rng.below(bytes.len());
-    let longest = if rng.below(4) == 0 { 64 } else { 8 };
-    let len = 1 + rng.below(longest);
+    let at = rng.index(bytes.len());
+    let longest = if rng.index(4) == 0 { 64 } else { 8 };
+    let len = 1 + rng.index(longest);
     let end = (at + len).min(bytes.len());
-    match rng.below(10) {
-        0 if !bytes.is_empty() => bytes[at] ^= 1 << rng.below(8),
+    match rng.index(10) {
+        0 if !bytes.is_empty() => bytes[at] ^= 1 << rng.index(8),
         1 if !bytes.is_empty() => bytes[at] = rng.draw() as u8,
         2 if !bytes.is_empty() => {
             const EDGES: [u8; 10] = [0, 1, 0x3f, 0x40, 0x7f, 0x80, 0x81, 0xc0, 0xfe, 0xff];
-            bytes[at] = EDGES[rng.below(EDGES.len())];
+            bytes[at] = EDGES[rng.index(EDGES.len())];
         }
         // A length, in either order of bytes.
         3 => {
             const EDGES: [u64; 8] = [0, 1, 255, 65_535, 1 << 31, u32::MAX as u64, 1 << 63, !0];
-            let edge = EDGES[rng.below(EDGES.len())].wrapping_add(rng.below(3) as u64);
-            let number = if rng.below(2) == 0 { edge.to_le_bytes() } else { edge.to_be_bytes() };
-            let width = [1, 2, 4, 8][rng.below(4)].min(bytes.len() - at);
-            let digits = if rng.below(2) == 0 { &number[..width] } else { &number[8 - width..] };
+            let edge = EDGES[rng.index(EDGES.len())].wrapping_add(rng.index(3) as u64);
+            let number = if rng.index(2) == 0 { edge.to_le_bytes() } else { edge.to_be_bytes() };
+            let width = [1, 2, 4, 8][rng.index(4)].min(bytes.len() - at);
+            let digits = if rng.index(2) == 0 { &number[..width] } else { &number[8 - width..] };
             bytes[at..at + width].copy_from_slice(digits);
         }
         4 => drop(bytes.drain(at..end)),
@@ -68,17 +50,17 @@ fn mutate_bytes(bytes: &mut Vec<u8>, other: &[u8], rng: &mut Rng) {
         }
         6 => {
             let copy = bytes[at..end].to_vec();
-            let to = rng.below(bytes.len() + 1);
+            let to = rng.index(bytes.len() + 1);
             bytes.splice(to..to, copy);
         }
         7 => {
-            let from = rng.below(other.len());
+            let from = rng.index(other.len());
             let piece = other[from..(from + len * 4).min(other.len())].to_vec();
             bytes.splice(at..end, piece);
         }
         8 => bytes.truncate(at),
         _ => {
-            let from = rng.below(other.len());
+            let from = rng.index(other.len());
             bytes.truncate(at);
             bytes.extend_from_slice(&other[from..]);
         }
@@ -131,21 +113,21 @@ fn mutate_requests(input: &[u8], other: &[u8], rng: &mut Rng) -> Vec<u8> {
     if all.is_empty() {
         all = others.clone();
     }
-    let at = rng.below(all.len());
-    let piece = others.get(rng.below(others.len())).cloned();
+    let at = rng.index(all.len());
+    let piece = others.get(rng.index(others.len())).cloned();
     if let Some(request) = all.get_mut(at) {
-        let argument = rng.below(request.len());
-        match rng.below(9) {
-            0 => request[argument] = WORDS[rng.below(WORDS.len())].to_vec(),
+        let argument = rng.index(request.len());
+        match rng.index(9) {
+            0 => request[argument] = WORDS[rng.index(WORDS.len())].to_vec(),
             1 => mutate_bytes(&mut request[argument], b"k", rng),
             2 => drop(request.remove(argument)),
-            3 => request.insert(argument, WORDS[rng.below(WORDS.len())].to_vec()),
+            3 => request.insert(argument, WORDS[rng.index(WORDS.len())].to_vec()),
             4 => {
                 let copy = request[argument].clone();
                 request.push(copy);
             }
             5 => {
-                let to = rng.below(request.len());
+                let to = rng.index(request.len());
                 request.swap(argument, to);
             }
             // The same arguments for another command.

@@ -8,8 +8,9 @@
 //! input it died of in `fuzz/crashes/<target>.running` (in runs by seconds). `fuzz/run` searches longer and
 //! keeps what it finds.
 
-use holdfast_fuzz::mutate::{Rng, mutate};
+use holdfast_fuzz::mutate::mutate;
 use holdfast_fuzz::{TARGETS, Target, corpus};
+use holdfast_proto::rng::Rng;
 use std::collections::HashSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
@@ -50,7 +51,7 @@ fn write(folder: &Path, prefix: &str, input: &[u8]) -> PathBuf {
 }
 
 fn fuzz(target: &Target) {
-    let mut rng = Rng(setting("SEED").unwrap_or(1));
+    let mut rng = Rng::new(setting("SEED").unwrap_or(1));
     let seconds = setting("SECONDS").map(Duration::from_secs);
     let rounds = setting("ROUNDS").unwrap_or(400);
     let mut pool = (target.seeds)();
@@ -74,19 +75,19 @@ fn fuzz(target: &Target) {
         round += 1;
         // New finds are mutated more often than old ones.
         let newest = pool.len().saturating_sub(50);
-        let at = if rng.below(2) == 0 {
-            newest + rng.below(pool.len() - newest)
+        let at = if rng.index(2) == 0 {
+            newest + rng.index(pool.len() - newest)
         } else {
-            rng.below(pool.len())
+            rng.index(pool.len())
         };
-        let other = rng.below(pool.len());
+        let other = rng.index(pool.len());
         let input = mutate(&pool[at], &pool[other], target.resp, &mut rng);
         if seconds.is_some() {
             std::fs::write(&running, &input).expect("a writable file");
         }
         if seen.insert(run(target, &input)) {
             if pool.len() >= POOL_MAX {
-                let gone = rng.below(pool.len());
+                let gone = rng.index(pool.len());
                 pool.swap_remove(gone);
             }
             pool.push(input);

@@ -312,7 +312,7 @@ mod tests {
         dir.claim_log(&identity.instance).unwrap();
         let mut keeper = IdentityKeeper::new(&dir).unwrap();
         let mut is_put_back = || {
-            let (file, now) = (dir.path.join(IDENTITY), clock::instant());
+            let (file, now) = (dir.path.join(IDENTITY), holdfast_platform::clock::instant());
             fs::remove_file(&file).unwrap();
             keeper.look(now);
             assert!(!file.exists());
@@ -322,7 +322,7 @@ mod tests {
         assert!(is_put_back());
         let last = IdentityKeeper::new(&dir).unwrap();
         fs::write(dir.path.join(IDENTITY), "").unwrap();
-        last.look_last(clock::instant());
+        last.look_last(holdfast_platform::clock::instant());
         assert_eq!(dir.identity(&[1; 16]).unwrap(), identity);
         fs::remove_dir_all(dir.raft_dir()).unwrap();
         assert!(!is_put_back());

@@ -2,6 +2,7 @@
 
 use crate::shard_shared::ShardShared;
 use crate::shared::NodeShared;
+use holdfast_platform::metrics::MetricType::{self, COUNTER, GAUGE};
 use holdfast_platform::metrics::Page;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -9,48 +10,48 @@ use std::sync::atomic::{AtomicU64, Ordering};
 type Reading = fn(&ShardShared) -> u64;
 
 /// Name, type, help and reading of every metric that exists once per replica.
-const PER_REPLICA: [(&str, &str, &str, Reading); 21] = [
-    ("redis_memory_used_bytes", "gauge", "Memory of the data.", |s| load(&s.used_memory)),
-    ("redis_memory_max_bytes", "gauge", "What the data may take; 0: no limit.", |s| {
+const PER_REPLICA: [(&str, MetricType, &str, Reading); 21] = [
+    ("redis_memory_used_bytes", GAUGE, "Memory of the data.", |s| load(&s.used_memory)),
+    ("redis_memory_max_bytes", GAUGE, "What the data may take; 0: no limit.", |s| {
         load(&s.counters.memory_max)
     }),
-    ("redis_db_keys", "gauge", "Keys of all databases.", |s| load(&s.keys)),
-    ("redis_db_keys_expiring", "gauge", "Keys with a time to live.", |s| load(&s.counters.expires)),
-    ("redis_keyspace_hits_total", "counter", "Reads that found their key.", |s| {
+    ("redis_db_keys", GAUGE, "Keys of all databases.", |s| load(&s.keys)),
+    ("redis_db_keys_expiring", GAUGE, "Keys with a time to live.", |s| load(&s.counters.expires)),
+    ("redis_keyspace_hits_total", COUNTER, "Reads that found their key.", |s| {
         load(&s.counters.hits)
     }),
-    ("redis_keyspace_misses_total", "counter", "Reads that did not.", |s| load(&s.counters.misses)),
-    ("redis_expired_keys_total", "counter", "Keys deleted at their time.", |s| {
+    ("redis_keyspace_misses_total", COUNTER, "Reads that did not.", |s| load(&s.counters.misses)),
+    ("redis_expired_keys_total", COUNTER, "Keys deleted at their time.", |s| {
         load(&s.counters.expired)
     }),
-    ("redis_evicted_keys_total", "counter", "Keys deleted for memory.", |s| {
+    ("redis_evicted_keys_total", COUNTER, "Keys deleted for memory.", |s| {
         load(&s.counters.evicted)
     }),
-    ("redis_slowlog_last_id", "counter", "Slow commands noted.", |s| load(&s.counters.slow)),
-    ("holdfast_records_applied_total", "counter", "Records applied.", |s| load(&s.counters.writes)),
-    ("holdfast_reads_total", "counter", "Reads taken as primary.", |s| load(&s.counters.reads)),
-    ("holdfast_batches_applied_total", "counter", "Log entries applied.", |s| {
+    ("redis_slowlog_last_id", COUNTER, "Slow commands noted.", |s| load(&s.counters.slow)),
+    ("holdfast_records_applied_total", COUNTER, "Records applied.", |s| load(&s.counters.writes)),
+    ("holdfast_reads_total", COUNTER, "Reads taken as primary.", |s| load(&s.counters.reads)),
+    ("holdfast_batches_applied_total", COUNTER, "Log entries applied.", |s| {
         load(&s.counters.batches)
     }),
-    ("holdfast_parked_reads", "gauge", "Reads that wait for a confirmation or a write.", |s| {
+    ("holdfast_parked_reads", GAUGE, "Reads that wait for a confirmation or a write.", |s| {
         load(&s.counters.parked)
     }),
-    ("holdfast_checkpoints_total", "counter", "Checkpoints taken.", |s| {
+    ("holdfast_checkpoints_total", COUNTER, "Checkpoints taken.", |s| {
         load(&s.counters.checkpoints)
     }),
-    ("holdfast_checkpoint_log_index", "gauge", "Index of the latest checkpoint.", |s| {
+    ("holdfast_checkpoint_log_index", GAUGE, "Index of the latest checkpoint.", |s| {
         load(&s.checkpoint_index)
     }),
-    ("holdfast_applied_log_index", "gauge", "Index applied.", |s| s.applied_index().0),
-    ("holdfast_commit_log_index", "gauge", "Index known to be committed.", |s| {
+    ("holdfast_applied_log_index", GAUGE, "Index applied.", |s| s.applied_index().0),
+    ("holdfast_commit_log_index", GAUGE, "Index known to be committed.", |s| {
         s.status().commit_index
     }),
-    ("holdfast_last_log_index", "gauge", "Last index in the log.", |s| s.status().last_index),
-    ("holdfast_raft_term", "gauge", "Raft term.", |s| s.term().0),
-    ("holdfast_primary", "gauge", "1 while this replica serves as primary.", |s| {
+    ("holdfast_last_log_index", GAUGE, "Last index in the log.", |s| s.status().last_index),
+    ("holdfast_raft_term", GAUGE, "Raft term.", |s| s.term().0),
+    ("holdfast_primary", GAUGE, "1 while this replica serves as primary.", |s| {
         u64::from(s.is_serving())
     }),
-    ("holdfast_queued_write_bytes", "gauge", "Writes not proposed yet.", |s| {
+    ("holdfast_queued_write_bytes", GAUGE, "Writes not proposed yet.", |s| {
         s.queued_bytes.load(Ordering::Relaxed) as u64
     }),
 ];
@@ -61,7 +62,7 @@ pub(crate) fn render(node: &NodeShared) -> String {
     for (name, kind, help, reading) in PER_REPLICA {
         let mut metric = page.metric(name, kind, help);
         for handle in &shards {
-            metric.of(format_args!("shard=\"{}\"", handle.shared.shard.0), reading(&handle.shared));
+            metric.of(&[("shard", &handle.shared.shard.0)], reading(&handle.shared));
         }
     }
     let followers: Vec<_> =
@@ -69,13 +70,12 @@ pub(crate) fn render(node: &NodeShared) -> String {
     let mut online = page.gauge("redis_connected_slaves", "Other replicas that a primary hears.");
     for (shard, followers) in &followers {
         let count = followers.iter().filter(|follower| follower.online).count();
-        online.of(format_args!("shard=\"{shard}\""), count);
+        online.of(&[("shard", &shard)], count);
     }
     let help = "How long a replica has been behind without progress.";
     let mut lag = page.gauge("redis_connected_slave_lag_seconds", help);
     for (shard, follower) in followers.iter().flat_map(|(s, all)| all.iter().map(move |f| (s, f))) {
-        let labels = format_args!("shard=\"{shard}\",node=\"{}\"", follower.node.0);
-        lag.of(labels, format_args!("{:.3}", follower.lag.as_secs_f64()));
+        lag.of(&[("shard", &shard), ("node", &follower.node.0)], follower.lag.as_secs_f64());
     }
     write_process(&mut page, node);
     page.finish()

@@ -6,7 +6,7 @@
 //! [`parameters`] that of CONFIG's parameters; [`acl`] says what users may do, and [`internal`] who the cluster
 //! itself is to its proxies, [`networks`] where they may come from; [`placement`] says which keys share a slot by
 //! rule; [`text`] keeps any bytes as text; [`sha1`] names scripts; [`sentinel_client`] calls the sentinels' service and
-//! follows the cluster's [`topology`]; [`ranges`] are sets of ids;
+//! follows the cluster's [`topology`]; [`ranges`] are sets of ids; [`rng`] makes choices from a seed;
 //! [`v1`] holds the gRPC services and messages generated from `proto/holdfast.proto`.
 
 #![forbid(unsafe_code)]
@@ -24,6 +24,7 @@ pub mod parameters;
 pub mod placement;
 pub mod ranges;
 pub mod resp;
+pub mod rng;
 pub mod sentinel_client;
 pub mod sha1;
 pub mod slot;

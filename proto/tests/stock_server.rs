@@ -12,6 +12,7 @@ use holdfast_proto::command;
 use holdfast_proto::parameters::{self, Scope};
 use holdfast_proto::resp::encode;
 use holdfast_proto::resp::reply::{Value, decode};
+use holdfast_proto::rng::Rng;
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::process::{Child, Command, Stdio};
@@ -75,22 +76,6 @@ impl Drop for Server {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
-    }
-}
-
-/// xorshift64: one seed decides everything.
-struct Dice(u64);
-
-impl Dice {
-    fn below(&mut self, bound: usize) -> usize {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        (self.0 % bound as u64) as usize
-    }
-
-    fn pick<'a>(&mut self, from: &[&'a str]) -> &'a str {
-        from[self.below(from.len())]
     }
 }
 
@@ -247,11 +232,11 @@ fn users_may_do_what_they_may_on_a_stock_server() {
     let Some(mut server) = Server::start() else { return };
     let mut compared = 0;
     for seed in 1..=400u64 {
-        let mut dice = Dice(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1);
+        let mut dice = Rng::new(seed);
         let mut user = User::default();
         server.text(&["ACL", "SETUSER", "t", "reset"]);
         let mut given = Vec::new();
-        for _ in 0..1 + dice.below(8) {
+        for _ in 0..1 + dice.index(8) {
             let rule = dice.pick(RULES);
             given.push(rule);
             let theirs = server.text(&["ACL", "SETUSER", "t", rule]);

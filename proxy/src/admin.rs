@@ -119,7 +119,7 @@ async fn metrics(workers: Workers, certificate: Option<TlsSettings>, mtls: Mtls)
     let mut expiry = page.certificate_expiry();
     mtls.write_expiry(&mut expiry);
     if let Some(tls) = certificate {
-        expiry.of("use=\"clients\"", tls.expiry().as_secs());
+        expiry.of(&[("use", &"clients")], tls.expiry().as_secs());
     }
     page.gauge("redis_up", "Whether the proxy serves.").is(1);
     write_stats(&mut page, &stats);
@@ -163,7 +163,7 @@ fn write_stats(page: &mut Page, stats: &Stats) {
     }
     let mut errors = page.counter("redis_errors_total", "Error replies.");
     for (error, count) in by_label {
-        errors.of(format_args!("err=\"{error}\""), count);
+        errors.of(&[("err", &error)], count);
     }
     write_latencies(page, stats);
 }
@@ -175,8 +175,12 @@ fn write_latencies(page: &mut Page, stats: &Stats) {
     for ((spec, latency), numbers) in known {
         let Some(latency) = latency else { continue };
         let below = LATENCY_BUCKETS_US.map(|us| (us as f64 / 1e6, latency.count_between(0, us)));
-        let labels = format_args!("cmd=\"{}\"", spec.name);
-        metric.distribution(labels, &below, latency.len(), numbers.usec as f64 / 1e6);
+        metric.distribution(
+            &[("cmd", &spec.name)],
+            &below,
+            latency.len(),
+            numbers.usec as f64 / 1e6,
+        );
     }
 }
 
@@ -185,7 +189,7 @@ fn write_commands(page: &mut Page, stats: &Stats) {
         let mut metric = page.counter(name, help);
         for (spec, numbers) in command::all().zip(&stats.by_command) {
             if numbers.calls + numbers.rejected > 0 {
-                metric.of(format_args!("cmd=\"{}\"", spec.name), value(numbers));
+                metric.of(&[("cmd", &spec.name)], value(numbers));
             }
         }
     };

@@ -1,7 +1,5 @@
 //! What Prometheus reads of a sentinel.
 
-use std::fmt::Display;
-
 use holdfast_platform::clock;
 use holdfast_platform::metrics::Page;
 use holdfast_proto::v1;
@@ -28,17 +26,25 @@ pub(crate) fn render(sentinel: &Sentinel) -> String {
     let (until_ms, _) = sentinel.archivist().status();
     let observer = sentinel.observer();
     let view = observer.view();
-    let gauges: [(&str, &str, &dyn Display); 7] = [
-        ("holdfast_sentinel_leader", "1 on the leader.", &u8::from(published.leads)),
-        ("holdfast_sentinel_term", "Raft term of the metadata group.", &published.term),
-        ("holdfast_sentinel_applied_index", "Last applied entry.", &published.applied_index),
-        ("holdfast_sentinel_metadata_version", "Version of the topology.", &topology.version),
-        ("holdfast_behaviour_level", "Behaviour level of the shards' logs.", &topology.level),
-        ("holdfast_sentinel_proxies", "Proxies that are registered.", &topology.proxies.len()),
+    let gauges = [
+        ("holdfast_sentinel_leader", "1 on the leader.", f64::from(published.leads)),
+        ("holdfast_sentinel_term", "Raft term of the metadata group.", published.term as f64),
+        ("holdfast_sentinel_applied_index", "Last applied entry.", published.applied_index as f64),
+        ("holdfast_sentinel_metadata_version", "Version of the topology.", topology.version as f64),
+        (
+            "holdfast_behaviour_level",
+            "Behaviour level of the shards' logs.",
+            f64::from(topology.level),
+        ),
+        (
+            "holdfast_sentinel_proxies",
+            "Proxies that are registered.",
+            topology.proxies.len() as f64,
+        ),
         (
             "holdfast_sentinel_last_failover_seconds",
             "From the last sign of life to the new primary.",
-            &(counters.last_failover_ms / 1000.0),
+            counters.last_failover_ms / 1000.0,
         ),
     ];
     for (name, help, value) in gauges {
@@ -65,15 +71,15 @@ fn write_backups(page: &mut Page, published: &Published, until_ms: u64) {
     let backups = published.metadata.backups();
     let help = "When the last good backup began; 0: there is none.";
     page.gauge("holdfast_backup_last_success_timestamp_seconds", help)
-        .is(format_args!("{:.3}", backups.last_good_ms() as f64 / 1e3));
+        .is(backups.last_good_ms() as f64 / 1e3);
     let help = "When a backup was last read through; 0: never.";
     page.gauge("holdfast_backup_last_verified_timestamp_seconds", help)
-        .is(format_args!("{:.3}", backups.verified_ms() as f64 / 1e3));
+        .is(backups.verified_ms() as f64 / 1e3);
     let help = "Whether the last drill found a backup damaged.";
     page.gauge("holdfast_backup_damaged", help).is(u8::from(backups.is_damaged()));
     let help = "Up to when the archived log leads; 0: not known here, as on all but the leader.";
     page.gauge("holdfast_backup_restorable_until_timestamp_seconds", help)
-        .is(format_args!("{:.3}", until_ms as f64 / 1e3));
+        .is(until_ms as f64 / 1e3);
     let keep_days = published.topology.settings().backup_keep_days;
     let help = "The oldest backup within backup-keep-days; the store may have older ones. 0: none.";
     page.gauge("holdfast_backup_restorable_from_timestamp_seconds", help)
@@ -103,11 +109,11 @@ fn write_moves(page: &mut Page, topology: &v1::Topology, totals: &Totals) {
     ];
     let mut moves = page.gauge("holdfast_slot_moves", "Slots that are to move.");
     for (phase, slots) in phases {
-        moves.of(format_args!("phase=\"{phase}\""), slots);
+        moves.of(&[("phase", &phase)], slots);
     }
     page.counter("holdfast_slot_move_bytes_total", "Copied between shards.").is(totals.bytes);
     page.histogram("holdfast_slot_move_frozen_seconds", "How long hand-overs of slots took.")
-        .distribution("", &totals.freezes_within, totals.freezes, totals.frozen.as_secs_f64());
+        .distribution(&[], &totals.freezes_within, totals.freezes, totals.frozen.as_secs_f64());
 }
 
 fn write_states(page: &mut Page, view: &ClusterView) {
@@ -122,7 +128,7 @@ fn write_states(page: &mut Page, view: &ClusterView) {
             v1::NodeDuty::Serves if view.hosts(node.id()) => "serving",
             v1::NodeDuty::Serves => "spare",
         };
-        states.of(format_args!("node=\"{}\",state=\"{state}\"", node.id), 1);
+        states.of(&[("node", &node.id), ("state", &state)], 1);
     }
     let mut replicas = page.gauge("holdfast_shard_replicas", "Replicas, up to date or not.");
     for shard in &view.topology.shards {
@@ -131,7 +137,7 @@ fn write_states(page: &mut Page, view: &ClusterView) {
             [(Voter, "voter"), (Learner, "learner"), (Reserve, "reserve"), (Leaving, "leaving")]
         {
             let count = shard.replicas.iter().filter(|replica| replica.role() == role).count();
-            replicas.of(format_args!("shard=\"{}\",kind=\"{kind}\"", shard.id), count);
+            replicas.of(&[("shard", &shard.id), ("kind", &kind)], count);
         }
     }
 }
@@ -145,7 +151,7 @@ fn write_copies(page: &mut Page, view: &ClusterView, copies: &[v1::ShardCopies])
     let help = "Copies that a shard is to have.";
     let mut wanted = page.gauge("holdfast_shard_copies_wanted", help);
     for shard in copies {
-        wanted.of(format_args!("shard=\"{}\"", shard.shard), shard.wanted);
+        wanted.of(&[("shard", &shard.shard)], shard.wanted);
     }
 }
 
@@ -153,23 +159,23 @@ fn write_view(page: &mut Page, view: &ClusterView, shards: &[v1::ShardInfo]) {
     let help = "1 unless a majority of sentinels thinks otherwise.";
     let mut up = page.gauge("holdfast_sentinel_node_up", help);
     for (id, node) in &view.nodes {
-        up.of(format_args!("node=\"{id}\""), u8::from(node.verdict == Verdict::Up));
+        up.of(&[("node", &id)], u8::from(node.verdict == Verdict::Up));
     }
     let now = clock::monotonic();
     let help = "Since the node's last heartbeat.";
     let mut silent = page.gauge("holdfast_sentinel_node_silent_seconds", help);
     for (id, node) in &view.nodes {
         let seconds = now.saturating_sub(node.last_reply).as_secs_f64();
-        silent.of(format_args!("node=\"{id}\""), format_args!("{seconds:.3}"));
+        silent.of(&[("node", &id)], seconds);
     }
     let mut copies = page.gauge("holdfast_shard_copies", "Replicas that are up to date.");
     for shard in shards {
-        copies.of(format_args!("shard=\"{}\"", shard.id), view.copies(shard));
+        copies.of(&[("shard", &shard.id)], view.copies(shard));
     }
     let help = "Node id of the serving primary; 0 is none.";
     let mut primary = page.gauge("holdfast_sentinel_shard_primary", help);
     for shard in shards {
         let node = view.serving(shard.id()).map_or(0, |primary| primary.node.0);
-        primary.of(format_args!("shard=\"{}\"", shard.id), node);
+        primary.of(&[("shard", &shard.id)], node);
     }
 }

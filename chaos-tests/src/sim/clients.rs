@@ -7,10 +7,10 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use holdfast_consensus::testing::Rng;
 use holdfast_platform::faults;
 use holdfast_proto::resp::encode;
 use holdfast_proto::resp::reply::{Value, decode};
+use holdfast_proto::rng::Rng;
 use holdfast_proto::slot::Slot;
 use holdfast_proxy::core::ClientKey;
 use holdfast_sentinel::core::metadata::shards::even_slots;
@@ -241,7 +241,7 @@ impl Violations {
 impl Clients {
     pub(crate) fn new(plan: &Plan) -> Self {
         let client = |at| Client {
-            rng: Rng(plan.seed.wrapping_add(at as u64 * 77) ^ 0xc11e),
+            rng: Rng::new(plan.seed.wrapping_add(at as u64 * 77) ^ 0xc11e),
             session: 0,
             place: None,
             pending: VecDeque::new(),

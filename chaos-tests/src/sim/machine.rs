@@ -9,10 +9,10 @@ use holdfast_consensus::log::memory::MemoryStore;
 use holdfast_consensus::log::side_record::{SideRecord, SyncedTo};
 use holdfast_consensus::log::writer::{SharedSideRecord, SyncPolicy};
 use holdfast_consensus::log::{LogError, LogStore};
-use holdfast_consensus::testing::Rng;
 use holdfast_node::sim::{Part, Room, SimCheckpoints, SimNode};
 use holdfast_platform::faults;
 use holdfast_proto::ids::{LogIndex, RaftId, ShardId};
+use holdfast_proto::rng::Rng;
 use holdfast_proto::v1;
 
 /// The wall clock at the beginning of every run: 2026-01-01, in microseconds.

@@ -3,14 +3,14 @@
 //!
 //! An operator comes only where a machine, a log or what a process knew of its answers was lost.
 
-use holdfast_consensus::testing::Rng;
+use holdfast_proto::rng::Rng;
 
 use super::plan::{BEGIN, Fault, Plan, ms};
 
 impl Plan {
     /// The plan of one kind, with the faults of another.
     pub fn medley(seed: u64) -> Self {
-        let mut rng = Rng(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ 0x3ed1e);
+        let mut rng = Rng::new(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ 0x3ed1e);
         let (base, layer, own) = (seed % 5, seed / 5 % 4, rng.below(1 << 40));
         let mut plan = match base {
             0 => Self::moves(own),

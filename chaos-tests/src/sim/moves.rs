@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use holdfast_consensus::testing::Rng;
 use holdfast_proto::ids::{NodeId, ShardId};
+use holdfast_proto::rng::Rng;
 use holdfast_proto::v1;
 use holdfast_proto::v1::{NodeDuty, ReplicaRole};
 use holdfast_sentinel::core::checks;
@@ -30,7 +30,7 @@ impl Plan {
     /// plans or alone.
     pub fn moves(seed: u64) -> Self {
         let mut plan = if seed.is_multiple_of(3) { Self::rush(seed) } else { Self::new(seed) };
-        let mut rng = Rng(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ 0x30fe5);
+        let mut rng = Rng::new(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ 0x30fe5);
         // The faults that it has may name any of its nodes.
         plan.nodes = plan.nodes.max(4 + rng.below(3) as usize);
         (plan.replicas, plan.sentinels) = (3, 3);

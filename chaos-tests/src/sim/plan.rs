@@ -6,8 +6,8 @@ use std::fmt;
 use std::ops::Range;
 use std::time::Duration;
 
-use holdfast_consensus::testing::Rng;
 use holdfast_node::sim::LEFT_TO_SUCCESSOR;
+use holdfast_proto::rng::Rng;
 use holdfast_proto::v1::NodeDuty;
 
 use super::scenes::Scene;
@@ -498,7 +498,7 @@ pub struct Plan {
 impl Plan {
     /// Besides its faults, replicas are repacked about once a second.
     pub fn with_holes(mut self) -> Self {
-        let mut rng = Rng(self.seed ^ 0x401e5);
+        let mut rng = Rng::new(self.seed ^ 0x401e5);
         for _ in 0..self.length.as_secs().min(100) {
             let at = Duration::from_millis(rng.below(self.length.as_millis() as u64));
             let (shard, node) = (1 + rng.below(self.shards.into()), rng.below(self.nodes as u64));
@@ -511,7 +511,7 @@ impl Plan {
 
     /// What a seed stands for.
     pub fn new(seed: u64) -> Self {
-        let mut rng = Rng(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ 0x5eed);
+        let mut rng = Rng::new(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ 0x5eed);
         let big = rng.chance(25);
         let nodes = if big { 3 + rng.below(3) as usize } else { 3 };
         let replicas = if nodes == 5 && rng.chance(50) { 5 } else { 3 };
@@ -565,7 +565,7 @@ impl Plan {
     /// other: elections meet restarts, pauses and cuts.
     pub fn rush(seed: u64) -> Self {
         let mut plan = Self::new(seed);
-        let mut rng = Rng(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ 0x7254);
+        let mut rng = Rng::new(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ 0x7254);
         (plan.nodes, plan.replicas, plan.shards, plan.clients) = (3, 3, 1, 5);
         plan.tame_clocks();
         plan.think = ms(3 + rng.below(20));
@@ -585,7 +585,7 @@ impl Plan {
     /// and at the moments that matter, which chance alone would meet in one seed of thousands.
     pub fn staged(seed: u64) -> Self {
         let mut plan = Self::new(seed);
-        let mut rng = Rng(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ 0x5ce9e);
+        let mut rng = Rng::new(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ 0x5ce9e);
         (plan.nodes, plan.replicas, plan.shards, plan.clients) = (3, 3, 1, 6);
         plan.proxies = 1 + usize::from(rng.chance(60));
         plan.readers = (seed % 3) as usize;
@@ -638,7 +638,7 @@ impl Plan {
     /// of a second, and its threads get their turns late.
     pub fn starved(seed: u64) -> Self {
         let mut plan = Self::new(seed);
-        let mut rng = Rng(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ 0x57a7);
+        let mut rng = Rng::new(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ 0x57a7);
         (plan.sentinels, plan.starved) = (3, true);
         plan.tame_clocks();
         (plan.loss, plan.duplicates) = (0, 0);
@@ -665,7 +665,7 @@ impl Plan {
     /// again, also while the shards recover, and now and then one comes back late.
     pub fn blackout(seed: u64) -> Self {
         let mut plan = if seed.is_multiple_of(2) { Self::new(seed) } else { Self::rush(seed) };
-        let mut rng = Rng(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ 0xb1ac);
+        let mut rng = Rng::new(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ 0xb1ac);
         (plan.synced, plan.sentinels) = (false, 3);
         plan.tame_clocks();
         plan.faults.retain(|(_, fault)| !fault.costs_a_replica(false));
@@ -694,7 +694,7 @@ impl Plan {
     /// alone.
     pub fn deadly(seed: u64) -> Self {
         let mut plan = if seed.is_multiple_of(2) { Self::new(seed) } else { Self::rush(seed) };
-        let mut rng = Rng(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ 0xdead);
+        let mut rng = Rng::new(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ 0xdead);
         plan.tame_clocks();
         plan.length = ms(6_000 + rng.below(6_000));
         if rng.chance(50) {
@@ -738,7 +738,7 @@ impl Plan {
 
     /// Backlogs, some right before another fault. The faults are left unsorted.
     pub(super) fn add_backlogs(&mut self) {
-        let mut rng = Rng(self.seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ 0xbac);
+        let mut rng = Rng::new(self.seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ 0xbac);
         for _ in 0..4 + rng.below(20) {
             let other = self.faults.get(rng.below(2 * self.faults.len() as u64 + 1) as usize);
             let any = BEGIN + ms(rng.below(self.length.as_millis() as u64));
@@ -759,7 +759,7 @@ impl Plan {
     /// In some runs a sentinel loses its disk, at the worst moment: another one has missed what was changed
     /// lately, and the third is away.
     fn lose_sentinels(&mut self) {
-        let mut rng = Rng(self.seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ 0xd15c);
+        let mut rng = Rng::new(self.seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ 0xd15c);
         if self.sentinels < 3 || !rng.chance(30) {
             return;
         }

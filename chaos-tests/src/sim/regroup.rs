@@ -6,8 +6,8 @@
 
 use std::time::Duration;
 
-use holdfast_consensus::testing::Rng;
 use holdfast_proto::ids::ShardId;
+use holdfast_proto::rng::Rng;
 use holdfast_proto::v1;
 use holdfast_proto::v1::{NodeDuty, ReplicaRole};
 use holdfast_sentinel::core::metadata::copies::places;
@@ -22,7 +22,7 @@ impl Plan {
     /// Copies come, go and move, mostly in a cluster that does not sync, and machines lose power when the voters change.
     pub fn regroup(seed: u64) -> Self {
         let mut plan = Self::new(seed);
-        let mut rng = Rng(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ 0x9e60);
+        let mut rng = Rng::new(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ 0x9e60);
         plan.nodes = plan.nodes.max(4 + rng.below(2) as usize);
         plan.replicas = 1 + rng.below(3) as usize;
         (plan.shards, plan.sentinels, plan.synced) = (1, 3, matches!(seed % 16, 5 | 7));

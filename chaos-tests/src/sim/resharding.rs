@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use holdfast_consensus::testing::Rng;
 use holdfast_proto::migration::{SlotSet, slots};
+use holdfast_proto::rng::Rng;
 use holdfast_proto::slot::Slot;
 use holdfast_proto::v1;
 use holdfast_proto::v1::move_step::Action;
@@ -29,7 +29,7 @@ impl Plan {
             6 => Self::messages(seed / 8),
             _ => Self::blackout(seed / 8),
         };
-        let mut rng = Rng(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ 0x5107);
+        let mut rng = Rng::new(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ 0x5107);
         plan.sentinels = 3;
         plan.tame_clocks();
         plan.shards = 1 + rng.below(2) as u32;
@@ -105,7 +105,9 @@ fn draw_order(rng: &mut Rng, topology: &v1::Topology) -> Option<Order> {
 
 impl World {
     pub(crate) fn order_resharding(&mut self, choice: u64) -> bool {
-        let (Some(leader), mut rng) = (self.leading_sentinel(), Rng(choice)) else { return false };
+        let (Some(leader), mut rng) = (self.leading_sentinel(), Rng::new(choice)) else {
+            return false;
+        };
         let step = self.sentinel_view(leader, |view| {
             let order = draw_order(&mut rng, &view.topology)?;
             plan::steering(&order).or_else(|| {

@@ -1,9 +1,9 @@
 //! Co-location rules change while there is one shard, and then slots move by them. Some proxies hear of that late, and
 //! requests that were routed before arrive afterwards.
 
-use holdfast_consensus::testing::Rng;
 use holdfast_engine::Engine;
 use holdfast_proto::placement::{self, Placement};
+use holdfast_proto::rng::Rng;
 use holdfast_proto::slot::Slot;
 use holdfast_proto::v1;
 use holdfast_sentinel::core::metadata::command::{Command, SetSettings};
@@ -17,7 +17,7 @@ impl Plan {
     /// [`Plan::reshard`], with rules.
     pub fn rules(seed: u64) -> Self {
         let mut plan = Self::reshard(seed);
-        let mut rng = Rng(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ 0xc010);
+        let mut rng = Rng::new(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ 0xc010);
         (plan.shards, plan.proxies) = (1, 2);
         let last = BEGIN + ms(500);
         plan.faults.retain(|(at, fault)| *at > last || !matches!(fault, Fault::Reshard { .. }));
@@ -72,7 +72,7 @@ impl World {
     pub(crate) fn order_rules(&mut self, choice: u64) -> bool {
         let has_one_shard = self.newest_topology().shards.len() == 1;
         let Some(leader) = self.leading_sentinel().filter(|_| has_one_shard) else { return false };
-        let rules = draw_rules(&mut Rng(choice));
+        let rules = draw_rules(&mut Rng::new(choice));
         self.note(|| format!("the rules are to be: {rules}"));
         let settings = [(placement::SETTING.to_owned(), rules)].into();
         self.propose_to(leader, Command::SetSettings(SetSettings { settings }));

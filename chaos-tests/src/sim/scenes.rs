@@ -4,8 +4,8 @@
 
 use std::time::Duration;
 
-use holdfast_consensus::testing::Rng;
 use holdfast_proto::ids::ShardId;
+use holdfast_proto::rng::Rng;
 
 use super::plan::{Cut, Fault, Proc, ms};
 use super::world::World;

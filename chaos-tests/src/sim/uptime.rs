@@ -5,9 +5,9 @@
 
 use std::time::Duration;
 
-use holdfast_consensus::testing::Rng;
 use holdfast_node::sim::LEVEL;
 use holdfast_proto::ids::ShardId;
+use holdfast_proto::rng::Rng;
 
 use super::plan::{BEGIN, Fault, Plan, Proc, ms};
 use super::world::World;
@@ -23,7 +23,7 @@ const OLDEST_LEVEL: u16 = 3;
 impl Plan {
     /// Nodes get a newer build one after the other, and some go back, among the faults of other plans.
     pub fn upgrade(seed: u64) -> Self {
-        let mut rng = Rng(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ 0xb01d);
+        let mut rng = Rng::new(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ 0xb01d);
         let own = rng.below(1 << 40);
         let mut plan = if rng.chance(25) { Self::blackout(own) } else { Self::new(own) };
         let old = OLDEST_LEVEL + rng.below((LEVEL - OLDEST_LEVEL).into()) as u16;
@@ -49,7 +49,7 @@ impl Plan {
     /// Eight weeks, with a few seconds of work and faults each day. Proxies come and go all the time.
     pub fn weeks(seed: u64) -> Self {
         let mut plan = Self::new(seed);
-        let mut rng = Rng(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ 0x3ee5);
+        let mut rng = Rng::new(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ 0x3ee5);
         (plan.sentinels, plan.just_upgraded, plan.clients) = (3, false, 2);
         plan.tame_clocks();
         (plan.think, plan.loading) = (ms(600), (ms(0), ms(5)));

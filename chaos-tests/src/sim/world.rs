@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_consensus::testing::Rng;
 use holdfast_node::sim::{LEVEL, Part};
 use holdfast_proto::ids::{LogIndex, ShardId};
+use holdfast_proto::rng::Rng;
 use holdfast_proto::v1;
 use holdfast_sentinel::core::metadata::Metadata;
 
@@ -284,7 +284,7 @@ pub(crate) struct World {
 
 impl World {
     pub(crate) fn new(plan: Plan, verbose: bool) -> Self {
-        let mut rng = Rng(plan.seed ^ 0xc0ff_ee00);
+        let mut rng = Rng::new(plan.seed ^ 0xc0ff_ee00);
         let mut clock = |_| {
             // Over weeks no clock is as far off.
             let per_mille = if plan.nights.is_empty() { 960 + rng.below(81) } else { 1000 };

@@ -2,6 +2,7 @@
 
 use super::args::BenchArgs;
 use anyhow::{Context, bail};
+use holdfast_proto::rng::Rng;
 
 /// The requests to draw from. Shared by all connections; each has its own [`Chooser`].
 pub(crate) struct Workload {
@@ -39,27 +40,16 @@ enum Distribution {
 
 /// A connection's own state of choices.
 pub(crate) struct Chooser {
-    random: u64,
+    rng: Rng,
     next: u64,
 }
 
 impl Chooser {
     pub(crate) fn new(seed: u64, connection: u64) -> Self {
-        let mut chooser = Self {
-            random: seed ^ connection.wrapping_mul(0x9E37_79B9_7F4A_7C15) ^ 0xD1B5_4A32_D192_ED03,
+        Self {
+            rng: Rng::new(seed ^ connection.rotate_right(16)),
             next: connection.wrapping_mul(7919),
-        };
-        chooser.draw();
-        chooser
-    }
-
-    /// SplitMix64.
-    fn draw(&mut self) -> u64 {
-        self.random = self.random.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        let mut z = self.random;
-        z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-        z ^ (z >> 31)
+        }
     }
 }
 
@@ -108,7 +98,7 @@ impl Workload {
         let template = if self.templates.len() == 1 {
             &self.templates[0].1
         } else {
-            let at = chooser.draw() % self.weight_total;
+            let at = chooser.rng.below(self.weight_total);
             let found = self.templates.iter().find(|(upto, _)| at < *upto);
             &found.expect("the last template's sum is the total").1
         };
@@ -232,13 +222,13 @@ impl Distribution {
 
     fn choose(&self, chooser: &mut Chooser, keys: u64) -> u64 {
         match *self {
-            Self::Uniform => chooser.draw() % keys,
+            Self::Uniform => chooser.rng.below(keys),
             Self::Sequential => {
                 chooser.next = chooser.next.wrapping_add(1);
                 chooser.next % keys
             }
             Self::Zipf { theta, zeta_n, alpha, eta } => {
-                let u = (chooser.draw() >> 11) as f64 / (1u64 << 53) as f64;
+                let u = (chooser.rng.draw() >> 11) as f64 / (1u64 << 53) as f64;
                 let uz = u * zeta_n;
                 if uz < 1.0 {
                     return 0;

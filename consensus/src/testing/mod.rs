@@ -7,6 +7,7 @@ pub mod oracle;
 pub mod random;
 pub mod recovery;
 
+use holdfast_proto::rng::Rng;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -23,37 +24,6 @@ use oracle::Oracle;
 
 /// The group that all replicas of a cluster belong to.
 pub const SHARD: ShardId = ShardId(1);
-
-/// A small generator (splitmix64).
-#[derive(Clone, Debug)]
-pub struct Rng(pub u64);
-
-impl Rng {
-    /// The next number.
-    pub fn draw(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
-    }
-
-    /// A number below `bound`, which is not 0.
-    pub fn below(&mut self, bound: u64) -> u64 {
-        self.draw() % bound
-    }
-
-    /// True in `percent` of all cases.
-    pub fn chance(&mut self, percent: u64) -> bool {
-        self.below(100) < percent
-    }
-
-    /// A duration in [from, to].
-    pub fn between(&mut self, from: Duration, to: Duration) -> Duration {
-        let span = (to - from).as_micros() as u64;
-        from + Duration::from_micros(self.below(span + 1))
-    }
-}
 
 /// What the world is like.
 #[derive(Clone, Debug)]
@@ -188,7 +158,7 @@ impl Cluster {
     /// A founding group of `count` voters with ids from 1.
     pub fn new(count: u64, world: World) -> Self {
         let mut cluster = Self {
-            rng: Rng(world.seed),
+            rng: Rng::new(world.seed),
             world,
             now: Duration::from_secs(1),
             machines: BTreeMap::new(),

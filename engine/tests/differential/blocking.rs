@@ -4,9 +4,9 @@ use super::compare;
 use super::grammar::{Args, Generator};
 use super::in_process::InProcess;
 use super::play::show;
-use super::rng::Rng;
 use super::target::{Connection, Endpoint};
 use holdfast_proto::resp::Value;
+use holdfast_proto::rng::Rng;
 use std::time::{Duration, Instant};
 
 /// Client 0 never blocks.
@@ -123,7 +123,7 @@ impl Scenario {
         let writes: Vec<_> = WRITES.lines().filter(known).collect();
         let writes = super::grammar::family(&writes.join("\n"));
         for _ in 0..60 {
-            let client = self.rng.below(CLIENTS);
+            let client = self.rng.index(CLIENTS);
             if self.waiting[client] {
                 continue;
             }

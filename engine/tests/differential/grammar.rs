@@ -5,7 +5,7 @@
 //! `<a>` is one to four times a; `#<a>` the same after its count (`numkeys`). Whatever a template
 //! gives is then, now and then, broken: an argument lost, doubled, or replaced by something absurd.
 
-use super::rng::Rng;
+use holdfast_proto::rng::Rng;
 
 /// Every family of commands, by name. Lines that stand twice are tried twice as often.
 pub(crate) const FAMILIES: &[(&str, &str)] = &[
@@ -165,7 +165,7 @@ impl Generator<'_> {
 
     /// A command as its template says.
     pub(crate) fn intact(&mut self, family: &Family) -> Args {
-        let template = &family.templates[self.rng.below(family.templates.len())];
+        let template = &family.templates[self.rng.index(family.templates.len())];
         let mut args = Args::new();
         self.expand(template, &mut args);
         args
@@ -181,13 +181,13 @@ impl Generator<'_> {
                 }
                 Node::Choice { optional, alternatives } => {
                     if !optional || self.rng.one_in(3) {
-                        let chosen = self.rng.below(alternatives.len());
+                        let chosen = self.rng.index(alternatives.len());
                         self.expand(&alternatives[chosen], args);
                     }
                 }
                 Node::Repeat { counted, inner } => {
                     let times =
-                        if !counted && self.rng.one_in(150) { 150 } else { 1 + self.rng.below(4) };
+                        if !counted && self.rng.one_in(150) { 150 } else { 1 + self.rng.index(4) };
                     if *counted {
                         args.push(times.to_string().into_bytes());
                     }
@@ -199,7 +199,7 @@ impl Generator<'_> {
 
     /// Breaks a command in one place.
     fn damage(&mut self, args: &mut Args) {
-        let at = self.rng.below(args.len());
+        let at = self.rng.index(args.len());
         // Not a small number where a time may be meant: the key would vanish at a moment of its own.
         let name = args[0].to_ascii_uppercase();
         let timed = name == b"SET" || name.windows(2).any(|w| w == b"EX") || name == b"RESTORE";
@@ -209,9 +209,9 @@ impl Generator<'_> {
         let kind = match (timed, blocks) {
             (true, _) => 'a',
             (_, true) => 'y',
-            _ => ['i', 'v'][self.rng.below(2)],
+            _ => ['i', 'v'][self.rng.index(2)],
         };
-        match self.rng.below(5) {
+        match self.rng.index(5) {
             0 if args.len() > 1 => drop(args.remove(at.max(1))),
             1 => args.insert(at + 1, self.argument(kind)),
             2 | 3 if at > 0 => args[at] = self.argument(kind),
@@ -248,7 +248,7 @@ impl Generator<'_> {
             'f' => self.field(),
             'i' => self.integer(),
             'c' => self.count(),
-            'r' => (self.rng.below(16) as i64 - 6).to_string().into_bytes(),
+            'r' => (self.rng.index(16) as i64 - 6).to_string().into_bytes(),
             'd' => self.double(),
             'b' => self.score_bound(),
             'x' => self.lex_bound(),
@@ -256,11 +256,11 @@ impl Generator<'_> {
             'm' => self
                 .pick(&["*", "f*", "?1", "[a-z]*", "f[^1]", "*1*", "\\*", "[", "x", "", "z[0-9]"]),
             'o' => self.pick(&["0.001", "0.002", "0.003", "-1", "x", "1e400", "nan", "0x1p-6"]),
-            'H' => format!("{}p{}", self.key_prefix, self.rng.below(4)).into_bytes(),
-            'R' => format!("{}o{}", self.key_prefix, self.rng.below(3)).into_bytes(),
-            'Z' => format!("{}d{}", self.key_prefix, self.rng.below(3)).into_bytes(),
+            'H' => format!("{}p{}", self.key_prefix, self.rng.index(4)).into_bytes(),
+            'R' => format!("{}o{}", self.key_prefix, self.rng.index(3)).into_bytes(),
+            'Z' => format!("{}d{}", self.key_prefix, self.rng.index(3)).into_bytes(),
             'J' => self.strange_hyperloglog(),
-            'P' => self.rng.below(100_000).to_string().into_bytes(),
+            'P' => self.rng.index(100_000).to_string().into_bytes(),
             'A' | 'E' | 'F' | 'M' => self.bits(kind),
             'O' | 'L' | 'K' | 'D' => self.geography(kind),
             'n' => self.pick(&["0", "0", "1", "1", "2", "15", "16", "-1", "x", "99999999999"]),
@@ -273,50 +273,50 @@ impl Generator<'_> {
             &["-1", "4294967296", "abc", "", "1.5", " 1", "9223372036854775807", "#1", "+1", "01"];
         match kind {
             'E' => self.pick(BAD),
-            'A' if self.rng.one_in(12) => self.rng.below(70_000).to_string().into_bytes(),
-            'A' => self.rng.below(130).to_string().into_bytes(),
+            'A' if self.rng.one_in(12) => self.rng.index(70_000).to_string().into_bytes(),
+            'A' => self.rng.index(130).to_string().into_bytes(),
             'M' if self.rng.one_in(25) => {
                 self.pick(&["#-1", "#", "#9223372036854775807", "##1", "-1", "x", "4294967296"])
             }
-            'M' if self.rng.one_in(3) => format!("#{}", self.rng.below(12)).into_bytes(),
-            'M' => self.rng.below(130).to_string().into_bytes(),
+            'M' if self.rng.one_in(3) => format!("#{}", self.rng.index(12)).into_bytes(),
+            'M' => self.rng.index(130).to_string().into_bytes(),
             _ if self.rng.one_in(25) => {
                 self.pick(&["u64", "i65", "i0", "x8", "i", "i08", "u-1", "", "I8", "u 8", "8"])
             }
             _ if self.rng.one_in(2) => self.pick(&["i8", "u8", "i16", "u4", "i64", "u63", "i1"]),
-            _ if self.rng.one_in(2) => format!("i{}", 1 + self.rng.below(64)).into_bytes(),
-            _ => format!("u{}", 1 + self.rng.below(63)).into_bytes(),
+            _ if self.rng.one_in(2) => format!("i{}", 1 + self.rng.index(64)).into_bytes(),
+            _ => format!("u{}", 1 + self.rng.index(63)).into_bytes(),
         }
     }
 
     /// A header without a cached count, and registers that may make sense.
     fn strange_hyperloglog(&mut self) -> Vec<u8> {
         let mut value = b"HYLL\x01\0\0\0\0\0\0\0\0\0\0\x80".to_vec();
-        match self.rng.below(8) {
+        match self.rng.index(8) {
             0 => value[4] = 2,
             1 => {
                 value[4] = 0;
-                let fill = self.rng.next() as u8;
-                value.resize(16 + 12288 - self.rng.below(2), fill);
+                let fill = self.rng.draw() as u8;
+                value.resize(16 + 12288 - self.rng.index(2), fill);
                 return value;
             }
             2 => {
-                value.truncate(self.rng.below(17));
+                value.truncate(self.rng.index(17));
                 return value;
             }
             _ => {}
         }
         let mut left = 16384;
         while left > 0 && !self.rng.one_in(200) {
-            let len = match self.rng.below(6) {
-                0 => 1 + self.rng.below(left),
-                1 => 1 + self.rng.below(left.min(64)),
-                _ => 1 + self.rng.below(left.min(4)),
+            let len = match self.rng.index(6) {
+                0 => 1 + self.rng.index(left),
+                1 => 1 + self.rng.index(left.min(64)),
+                _ => 1 + self.rng.index(left.min(4)),
             };
             match len {
                 65.. => value.extend([0x40 | ((len - 1) >> 8) as u8, (len - 1) as u8]),
                 5.. => value.push((len - 1) as u8),
-                _ => value.push(0x80 | (self.rng.below(32) << 2) as u8 | (len - 1) as u8),
+                _ => value.push(0x80 | (self.rng.index(32) << 2) as u8 | (len - 1) as u8),
             }
             left -= len;
         }
@@ -324,8 +324,8 @@ impl Generator<'_> {
     }
 
     fn geography(&mut self, kind: char) -> Vec<u8> {
-        let unit = |rng: &mut Rng| rng.below(1 << 30) as f64 / (1u32 << 30) as f64;
-        let near = self.rng.below(3) > 0;
+        let unit = |rng: &mut Rng| rng.index(1 << 30) as f64 / (1u32 << 30) as f64;
+        let near = self.rng.index(3) > 0;
         let odd = self.rng.one_in(40);
         match kind {
             'O' if odd => self.pick(&["180", "-180", "180.0001", "0", "-0", "abc", "inf", "nan"]),
@@ -344,46 +344,46 @@ impl Generator<'_> {
     }
 
     fn pick(&mut self, words: &[&str]) -> Vec<u8> {
-        words[self.rng.below(words.len())].as_bytes().to_vec()
+        words[self.rng.index(words.len())].as_bytes().to_vec()
     }
 
     pub(crate) fn key(&mut self, kind: char) -> Vec<u8> {
         let kind = if kind == 'k' || (!self.faithful && self.rng.one_in(12)) {
             let kinds = if kind == 'y' { 6 } else { 7 };
-            ['s', 'h', 'l', 'e', 'q', 'j', 'z'][self.rng.below(kinds)]
+            ['s', 'h', 'l', 'e', 'q', 'j', 'z'][self.rng.index(kinds)]
         } else {
             kind
         };
-        format!("{}{kind}{}", self.key_prefix, self.rng.below(4)).into_bytes()
+        format!("{}{kind}{}", self.key_prefix, self.rng.index(4)).into_bytes()
     }
 
     fn value(&mut self) -> Vec<u8> {
-        match self.rng.below(16) {
-            0..4 => (self.rng.below(40) as i64 - 20).to_string().into_bytes(),
+        match self.rng.index(16) {
+            0..4 => (self.rng.index(40) as i64 - 20).to_string().into_bytes(),
             4 => self.integer(),
             5 => self.double(),
             6 => Vec::new(),
-            7 => (0..self.rng.below(12)).map(|_| self.rng.below(256) as u8).collect(),
-            8 => vec![b'a' + self.rng.below(26) as u8; 40 + self.rng.below(60)],
-            9 if self.rng.one_in(8) => vec![b'L'; 5000 + self.rng.below(9000)],
+            7 => (0..self.rng.index(12)).map(|_| self.rng.index(256) as u8).collect(),
+            8 => vec![b'a' + self.rng.index(26) as u8; 40 + self.rng.index(60)],
+            9 if self.rng.one_in(8) => vec![b'L'; 5000 + self.rng.index(9000)],
             _ => self.field(),
         }
     }
 
     fn field(&mut self) -> Vec<u8> {
-        match self.rng.below(14) {
-            0 => self.rng.below(30).to_string().into_bytes(),
-            1 => vec![b'm'; 60 + self.rng.below(10)],
-            2 => vec![0, 255, b'\r', b'\n', self.rng.below(4) as u8],
+        match self.rng.index(14) {
+            0 => self.rng.index(30).to_string().into_bytes(),
+            1 => vec![b'm'; 60 + self.rng.index(10)],
+            2 => vec![0, 255, b'\r', b'\n', self.rng.index(4) as u8],
             3 => Vec::new(),
-            4..6 => format!("f{}", self.rng.below(300)).into_bytes(),
-            _ => format!("f{}", self.rng.below(9)).into_bytes(),
+            4..6 => format!("f{}", self.rng.index(300)).into_bytes(),
+            _ => format!("f{}", self.rng.index(9)).into_bytes(),
         }
     }
 
     fn integer(&mut self) -> Vec<u8> {
-        if self.rng.below(10) < 7 {
-            return (self.rng.below(30) as i64 - 10).to_string().into_bytes();
+        if self.rng.index(10) < 7 {
+            return (self.rng.index(30) as i64 - 10).to_string().into_bytes();
         }
         self.pick(&[
             "9223372036854775807",
@@ -412,16 +412,16 @@ impl Generator<'_> {
 
     /// A count of elements: small, so that replies stay small.
     fn count(&mut self) -> Vec<u8> {
-        if self.rng.below(12) > 0 {
-            return (self.rng.below(9) as i64 - 2).to_string().into_bytes();
+        if self.rng.index(12) > 0 {
+            return (self.rng.index(9) as i64 - 2).to_string().into_bytes();
         }
         self.pick(&["0", "-1", "abc", "", "9223372036854775808", "1.0", "4294967296"])
     }
 
     fn double(&mut self) -> Vec<u8> {
-        match self.rng.below(12) {
-            0..5 => (self.rng.below(20) as i64 - 8).to_string().into_bytes(),
-            5..9 => format!("{}", (self.rng.below(400) as f64 - 160.0) / 8.0).into_bytes(),
+        match self.rng.index(12) {
+            0..5 => (self.rng.index(20) as i64 - 8).to_string().into_bytes(),
+            5..9 => format!("{}", (self.rng.index(400) as f64 - 160.0) / 8.0).into_bytes(),
             9 => self.pick(&["0.1", "3.3", "1e-7", "2.5e10", "1e20", "123456789.123456789"]),
             _ => self.pick(&[
                 "inf",
@@ -454,7 +454,7 @@ impl Generator<'_> {
 
     /// Ids that come from a clock would differ: most have the same milliseconds.
     fn new_id(&mut self) -> Vec<u8> {
-        match self.rng.below(40) {
+        match self.rng.index(40) {
             0..29 => b"5-*".to_vec(),
             29..32 => b"6-*".to_vec(),
             32 => b"7-*".to_vec(),
@@ -465,10 +465,10 @@ impl Generator<'_> {
     }
 
     fn id(&mut self) -> Vec<u8> {
-        match self.rng.below(24) {
-            0..15 => format!("5-{}", self.rng.below(16)).into_bytes(),
-            15..17 => format!("6-{}", self.rng.below(6)).into_bytes(),
-            17 => self.rng.below(9).to_string().into_bytes(),
+        match self.rng.index(24) {
+            0..15 => format!("5-{}", self.rng.index(16)).into_bytes(),
+            15..17 => format!("6-{}", self.rng.index(6)).into_bytes(),
+            17 => self.rng.index(9).to_string().into_bytes(),
             18..20 => b"0".to_vec(),
             20 => b"0-1".to_vec(),
             _ => self.pick(&[
@@ -496,7 +496,7 @@ impl Generator<'_> {
     }
 
     fn interval_end(&mut self) -> Vec<u8> {
-        match self.rng.below(8) {
+        match self.rng.index(8) {
             0 | 1 => b"-".to_vec(),
             2 | 3 => b"+".to_vec(),
             4 => [b"(", self.id().as_slice()].concat(),
@@ -507,7 +507,7 @@ impl Generator<'_> {
 
     fn score_bound(&mut self) -> Vec<u8> {
         let open: &[u8] = if self.rng.one_in(3) { b"(" } else { b"" };
-        let bound = match self.rng.below(4) {
+        let bound = match self.rng.index(4) {
             0 => self.pick(&["-inf", "+inf", "inf"]),
             _ => self.double(),
         };
@@ -515,7 +515,7 @@ impl Generator<'_> {
     }
 
     fn lex_bound(&mut self) -> Vec<u8> {
-        match self.rng.below(8) {
+        match self.rng.index(8) {
             0 => self.pick(&["", "f1", "(", "[", "+x", "-x", "x["]),
             1 | 2 => b"-".to_vec(),
             3 | 4 => b"+".to_vec(),
@@ -528,11 +528,11 @@ impl Generator<'_> {
         if self.rng.one_in(10) {
             return self.pick(ABSURD_TIMES);
         }
-        let span = 1000 + self.rng.below(100_000) as i64;
+        let span = 1000 + self.rng.index(100_000) as i64;
         // SET with a time that is past leaves a key that nobody sees and DBSIZE counts.
         let may_be_past = !matches!(kind, 'u' | 'w');
         let seconds =
-            if may_be_past && self.rng.one_in(8) { -(self.rng.below(3) as i64) } else { span };
+            if may_be_past && self.rng.one_in(8) { -(self.rng.index(3) as i64) } else { span };
         let unix = crate::target::wall_clock_ms() as i64 / 1000;
         match kind {
             't' => seconds,

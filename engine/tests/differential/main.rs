@@ -21,13 +21,12 @@ mod events;
 mod grammar;
 mod in_process;
 mod play;
-mod rng;
 mod target;
 
 use grammar::{Args, Family, Generator};
+use holdfast_proto::rng::Rng;
 use in_process::InProcess;
 use play::{Mismatch, Player, Step};
-use rng::Rng;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 use target::{Endpoint, Target};
@@ -138,28 +137,28 @@ fn random_commands_have_equal_replies() {
 /// A random sequence: mostly one or two families mixed, some transactions, some expiry.
 fn sequence(seed: u64, settings: &Settings, families: &[Family]) -> Vec<Step> {
     let mut rng = Rng::new(seed.wrapping_mul(0x2545_f491_4f6c_dd1d));
-    let main = rng.below(families.len());
+    let main = rng.index(families.len());
     let mut generator =
         Generator { rng: &mut rng, key_prefix: &settings.key_prefix, faithful: false };
     let mut steps = Vec::new();
     let mut queued = [None::<usize>; target::CLIENTS];
     while steps.len() < settings.length {
         let client = usize::from(generator.rng.one_in(6));
-        let choice = match generator.rng.below(10) {
+        let choice = match generator.rng.index(10) {
             0..7 => main,
-            _ => generator.rng.below(families.len()),
+            _ => generator.rng.index(families.len()),
         };
         let words = |text: &str| text.split(' ').map(|w| w.as_bytes().to_vec()).collect();
-        let special = generator.rng.below(220);
+        let special = generator.rng.index(220);
         let key = generator.key('k');
         let args: Args = match special {
             0..4 => words("MULTI"),
             4 | 5 => vec![b"WATCH".to_vec(), key],
-            6 => words(["UNWATCH", "DISCARD", "EXEC", "MULTI extra"][generator.rng.below(4)]),
+            6 => words(["UNWATCH", "DISCARD", "EXEC", "MULTI extra"][generator.rng.index(4)]),
             7 => vec![b"SELECT".to_vec(), generator.argument('n')],
             8 => words(
                 ["NOSUCH command", "GET", "get a b", "OBJECT", "CLIENT NOSUCH"]
-                    [generator.rng.below(5)],
+                    [generator.rng.index(5)],
             ),
             9 if queued[client].is_none() => {
                 let ms = (1 + special % 3).to_string().into_bytes();

@@ -10,8 +10,6 @@
 #[path = "../differential/grammar.rs"]
 mod grammar;
 mod record;
-#[path = "../differential/rng.rs"]
-mod rng;
 
 /// What the grammar asks for.
 mod target {

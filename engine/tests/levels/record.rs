@@ -2,12 +2,12 @@
 //! transactions, blocked commands, what the primary adds by itself, several workers, slots that leave.
 
 use super::grammar::{Args, Family, Generator, families};
-use super::rng::Rng;
 use super::{Recording, Replica};
 use holdfast_engine::{AuditPosition, DueFields, EngineLimits, LEVEL, NO_GROWTH};
 use holdfast_proto::frame::{BatchHeader, RecordHeader, RecordOp, UnblockReason, flags};
 use holdfast_proto::ids::WorkerId;
 use holdfast_proto::resp::encode;
+use holdfast_proto::rng::Rng;
 use holdfast_proto::slot::{SLOT_COUNT, Slot};
 use holdfast_proto::v1::move_step::Action;
 use holdfast_proto::{migration, v1};
@@ -113,7 +113,7 @@ impl Primary {
     }
 
     fn next_command(&mut self) {
-        let (op, body) = match self.rng.below(20) {
+        let (op, body) = match self.rng.index(20) {
             0 => (RecordOp::Exec, self.transaction()),
             1 | 2 => (RecordOp::Command, encoded(&self.script())),
             _ => (RecordOp::Command, encoded(&self.command())),
@@ -124,7 +124,7 @@ impl Primary {
     fn add_of_client(&mut self, op: RecordOp, mut body: Vec<u8>) {
         let epoch = self.replica.engine.slots_epoch();
         body.extend((epoch > 0).then(|| migration::stamp(epoch)).into_iter().flatten());
-        let worker = WorkerId(1 + self.rng.below(WORKERS) as u64);
+        let worker = WorkerId(1 + self.rng.index(WORKERS) as u64);
         let seq = &mut self.seqs[worker.0 as usize - 1];
         *seq += 1;
         let seq = *seq;
@@ -247,13 +247,13 @@ impl Primary {
     }
 
     fn command(&mut self) -> Args {
-        let at = self.rng.below(self.families.len());
+        let at = self.rng.index(self.families.len());
         let mut generator = Generator { rng: &mut self.rng, key_prefix: "", faithful: false };
         generator.command(&self.families[at])
     }
 
     fn script(&mut self) -> Args {
-        let script = self.scripts[self.rng.below(self.scripts.len())];
+        let script = self.scripts[self.rng.index(self.scripts.len())];
         let args = ["eval", script, "2", "s1", "h1", "7", "x"];
         args.iter().map(|arg| arg.as_bytes().to_vec()).collect()
     }
@@ -270,7 +270,7 @@ impl Primary {
     /// What time demands, and now and then more.
     fn do_duties(&mut self) {
         self.end_entry();
-        self.time_ms += self.rng.below(3000) as u64;
+        self.time_ms += self.rng.index(3000) as u64;
         let waits: Vec<_> =
             self.replica.engine.due_unblocks(self.time_ms, |_| true).take(100).collect();
         for (worker, slot, seq) in waits {
@@ -290,13 +290,13 @@ impl Primary {
             let names = std::iter::once(key.to_vec()).chain(fields).collect();
             self.add(RecordOp::ExpireFields, 0, WorkerId::SHARD, 0, 0, &encoded(&names));
         }
-        let (op, body) = match self.rng.below(6) {
+        let (op, body) = match self.rng.index(6) {
             0 => (RecordOp::Evict, encoded(&vec![b"s2".to_vec(), b"z1".to_vec()])),
-            1 => (RecordOp::SetClock, (self.rng.below(9000) as i64 - 4500).to_le_bytes().to_vec()),
+            1 => (RecordOp::SetClock, (self.rng.index(9000) as i64 - 4500).to_le_bytes().to_vec()),
             2 => (RecordOp::RetireWorker, [9u64.to_le_bytes(); 2].concat()),
             3 => (RecordOp::Tick, Vec::new()),
             4 => {
-                let hash_max_listpack_entries = self.rng.below(20);
+                let hash_max_listpack_entries = self.rng.index(20);
                 let limits = EngineLimits {
                     hash_max_listpack_entries,
                     script_memory_max: (hash_max_listpack_entries + 1) << 23,
@@ -337,10 +337,10 @@ impl Primary {
         if self.count == 0 {
             return;
         }
-        self.time_ms += self.rng.below(20) as u64;
+        self.time_ms += self.rng.index(20) as u64;
         let (count, time_ms) = (std::mem::take(&mut self.count), self.time_ms);
         let mut entry = Vec::new();
-        BatchHeader { level: LEVEL, count, time_ms, seed: self.rng.next(), grow_to: self.grow_to }
+        BatchHeader { level: LEVEL, count, time_ms, seed: self.rng.draw(), grow_to: self.grow_to }
             .encode(&mut entry);
         entry.append(&mut self.records);
         self.replica.apply(&entry);

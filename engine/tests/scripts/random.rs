@@ -3,56 +3,49 @@
 
 use super::{Logged, shown, stock};
 use crate::common::Target;
+use holdfast_proto::rng::Rng;
 
-/// splitmix64.
-struct Rng(u64);
+/// Makes random scripts.
+struct Author(Rng);
 
-impl Rng {
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
-    }
-
-    fn below(&mut self, bound: usize) -> usize {
-        (self.next() % bound as u64) as usize
-    }
-
+impl Author {
     fn pick<'a>(&mut self, from: &[&'a str]) -> &'a str {
-        from[self.below(from.len())]
+        self.0.pick(from)
+    }
+
+    fn index(&mut self, len: usize) -> usize {
+        self.0.index(len)
     }
 
     fn bytes(&mut self, alphabet: &[u8], max: usize) -> Vec<u8> {
-        (0..self.below(max + 1)).map(|_| alphabet[self.below(alphabet.len())]).collect()
+        (0..self.index(max + 1)).map(|_| alphabet[self.index(alphabet.len())]).collect()
     }
 
     /// A Lua expression.
     fn expression(&mut self, depth: usize) -> String {
-        match self.below(if depth == 0 { 8 } else { 12 }) {
+        match self.index(if depth == 0 { 8 } else { 12 }) {
             0 => "nil".to_owned(),
             1 => self.pick(&["true", "false"]).to_owned(),
-            2 => self.below(300).to_string(),
-            3 => format!("-{}.{}", self.below(70000), self.below(100)),
+            2 => self.index(300).to_string(),
+            3 => format!("-{}.{}", self.index(70000), self.index(100)),
             4 => self.pick(&["2^31", "-2^31", "2^53", "1e100", "0.1", "2^32+1"]).to_owned(),
             5 | 6 => format!("'{}'", self.pick(&["", "a", "abc", "\\0\\255", "x\\ny", "12", "/"])),
             7 => "cjson.null".to_owned(),
             8 | 9 => {
                 let items: Vec<_> =
-                    (0..self.below(4)).map(|_| self.expression(depth - 1)).collect();
+                    (0..self.index(4)).map(|_| self.expression(depth - 1)).collect();
                 format!("{{{}}}", items.join(","))
             }
             10 => format!("{{k={}}}", self.expression(depth - 1)),
-            _ => format!("{{[{}]={}}}", 1 + self.below(12), self.expression(depth - 1)),
+            _ => format!("{{[{}]={}}}", 1 + self.index(12), self.expression(depth - 1)),
         }
     }
 }
 
 /// A script that calls one function of a library with random arguments; ARGV holds bytes.
-fn script(rng: &mut Rng) -> (String, Vec<u8>) {
+fn script(rng: &mut Author) -> (String, Vec<u8>) {
     let literal = rng.expression(3);
-    match rng.below(9) {
+    match rng.index(9) {
         0 => (format!("return cjson.encode({literal})"), Vec::new()),
         1 => {
             let bytes = rng.bytes(b"[]{}:,\"\\u0019aetrufalsn. -+x", 12);
@@ -74,13 +67,13 @@ fn script(rng: &mut Rng) -> (String, Vec<u8>) {
         }
         5 => {
             let format = String::from_utf8(rng.bytes(b"bBhHlLTiIcx<>!1248 ", 5)).unwrap();
-            let args = (rng.below(500), rng.below(100_000), rng.below(9));
+            let args = (rng.index(500), rng.index(100_000), rng.index(9));
             let args = format!("{},-{},{},7", args.0, args.1, args.2);
             (format!("return struct.pack('{format}', {args})"), Vec::new())
         }
         6 => {
             let name = rng.pick(&["band", "bor", "bxor", "lshift", "rshift", "arshift", "rol"]);
-            let (a, b) = (rng.next() as i64, rng.below(70) as i64 - 10);
+            let (a, b) = (rng.0.draw() as i64, rng.index(70) as i64 - 10);
             (format!("return bit.{name}({a}, {b})"), Vec::new())
         }
         7 => {
@@ -104,7 +97,7 @@ fn random_uses_answer_as_a_stock_server_does() {
     let rounds: u64 =
         std::env::var("HOLDFAST_SCRIPT_ROUNDS").map_or(4000, |text| text.parse().unwrap());
     for seed in 0..rounds {
-        let (script, arg) = script(&mut Rng(seed));
+        let (script, arg) = script(&mut Author(Rng::new(seed)));
         let call: [&[u8]; 4] = [b"EVAL", script.as_bytes(), b"0", &arg];
         let (expected, found) = (redis.call(&call), ours.call(&call));
         if expected != found {
@@ -135,7 +128,7 @@ fn call_everything() {
         ..holdfast_engine::EngineConfig::default()
     });
     for seed in 0..3000 {
-        let mut rng = Rng(seed);
+        let mut rng = Author(Rng::new(seed));
         let library = rng.pick(&[
             "cjson",
             "cmsgpack",
@@ -149,8 +142,8 @@ fn call_everything() {
             "_G",
             "os",
         ]);
-        let args: Vec<_> = (0..rng.below(5))
-            .map(|_| match rng.below(10) {
+        let args: Vec<_> = (0..rng.index(5))
+            .map(|_| match rng.index(10) {
                 0 => "function(...) return ... end".to_owned(),
                 1 => "setmetatable({}, {__index = function(t, k) return k end})".to_owned(),
                 2 => "string.rep('[', 5000)".to_owned(),
@@ -165,7 +158,7 @@ fn call_everything() {
             "local names = {{}} for name in pairs({library}) do names[#names + 1] = name end
              table.sort(names) local f = {library}[names[{} % #names + 1]]
              if type(f) == 'function' then return tostring(pcall(f, {})) end return 'value'",
-            rng.below(1000),
+            rng.index(1000),
             if args.is_empty() { "nil".to_owned() } else { args.join(", ") }
         );
         let reply = engine.eval(&script);

@@ -2,8 +2,9 @@
 
 #![no_main]
 
-use holdfast_fuzz::mutate::{Rng, mutate};
+use holdfast_fuzz::mutate::mutate;
 use holdfast_fuzz::{TARGETS, Target, corpus};
+use holdfast_proto::rng::Rng;
 use libfuzzer_sys::{fuzz_mutator, fuzz_target, fuzzer_mutate};
 use std::cell::RefCell;
 use std::path::Path;
@@ -49,10 +50,10 @@ fuzz_mutator!(|data: &mut [u8], size: usize, max_size: usize, seed: u32| {
     if !TARGET.resp || seed.is_multiple_of(2) {
         return fuzzer_mutate(data, size, max_size);
     }
-    let mut rng = Rng(seed.into());
+    let mut rng = Rng::new(seed.into());
     let output = OTHER.with_borrow_mut(|other| {
         let output = mutate(&data[..size], other, true, &mut rng);
-        if rng.below(8) == 0 {
+        if rng.index(8) == 0 {
             data[..size].clone_into(other);
         }
         output

@@ -33,6 +33,7 @@ use holdfast_proto::frame::{
 };
 use holdfast_proto::ids::{LogIndex, NodeId, RaftId, ShardId, Term};
 use holdfast_proto::ranges::Ranges;
+use holdfast_proto::rng::Rng;
 use holdfast_proto::v1;
 use orders::Awaited;
 use remedies::{Aftermath, Seen, decisions_in};
@@ -82,7 +83,7 @@ pub(crate) struct Group {
     clock: ShardClock,
     /// When a record was proposed that says how far the clock is ahead.
     clock_asked: Option<Duration>,
-    seeds: Seeds,
+    seeds: Rng,
     ticks_serving: u32,
     /// Workers whose retirement was proposed since we lead.
     retiring: Ranges,
@@ -130,19 +131,6 @@ pub(crate) struct Group {
     answers: Vec<v1::RaftMessage>,
 }
 
-/// Seeds of batches: splitmix64 over a random start; any sequence would do.
-struct Seeds(u64);
-
-impl Seeds {
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
-    }
-}
-
 impl Group {
     pub(crate) fn new(parts: GroupParts) -> Self {
         let last = LogIndex(parts.replica.status().last_index);
@@ -160,7 +148,7 @@ impl Group {
             serves: false,
             clock: ShardClock::default(),
             clock_asked: None,
-            seeds: Seeds(parts.seed),
+            seeds: Rng::new(parts.seed),
             ticks_serving: 0,
             retiring: Ranges::default(),
             given_to_executor: LogIndex(0),
@@ -254,7 +242,7 @@ impl Group {
         self.begin_time(shell);
         let time_ms = self.clock.stamp(now);
         let level = shell.level.max(self.handle.shared.level());
-        let header = BatchHeader { level, count: 0, time_ms, seed: self.seeds.next(), grow_to: 0 };
+        let header = BatchHeader { level, count: 0, time_ms, seed: self.seeds.draw(), grow_to: 0 };
         let Some(entry) = own.next_entry(header) else { return };
         match self.replica.propose_recovery(now, entry.data) {
             Ok(_) => tracing::warn!(shard = %self.shard(), "the shard goes on after a loss"),
@@ -569,7 +557,7 @@ impl Group {
         // Another primary may have known of a higher one already.
         let level = shell.level.max(self.handle.shared.level());
         let (seed, grow_to) =
-            (self.seeds.next(), self.handle.shared.grow_to.load(Ordering::Relaxed));
+            (self.seeds.draw(), self.handle.shared.grow_to.load(Ordering::Relaxed));
         let entry =
             self.pending.next_entry(BatchHeader { level, count: 0, time_ms, seed, grow_to })?;
         self.last_count = entry.count;

@@ -72,7 +72,7 @@ impl Mtls {
     /// Adds this certificate to [`Page::certificate_expiry`](crate::metrics::Page::certificate_expiry).
     pub fn write_expiry(&self, metric: &mut Metric<'_>) {
         if let Some(expiry) = self.expiry_s() {
-            metric.of("use=\"internal\"", expiry);
+            metric.of(&[("use", &"internal")], expiry);
         }
     }
 

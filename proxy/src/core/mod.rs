@@ -53,6 +53,7 @@ use holdfast_proto::ids::{ShardId, Term, WorkerId};
 use holdfast_proto::migration::LOADER_NAME;
 use holdfast_proto::parameters::ClusterSettings;
 use holdfast_proto::resp::encode;
+use holdfast_proto::rng::Rng;
 use holdfast_proto::v1;
 use slab::Slab;
 use std::net::SocketAddr;
@@ -210,7 +211,7 @@ pub struct WorkerCore {
     workers_asks: Slab<WorkersAsk>,
     proposals: Slab<Proposal>,
     sleepers: Sleepers,
-    random: u64,
+    rng: Rng,
 
     stats: Stats,
     /// Of the other workers, as of a moment ago.
@@ -270,7 +271,7 @@ impl WorkerCore {
             workers_asks: Slab::new(),
             proposals: Slab::new(),
             sleepers: Sleepers::default(),
-            random: config.seed | 1,
+            rng: Rng::new(config.seed),
             stats: Stats::default(),
             others_stats: Stats::default(),
             usage: Usage::default(),
@@ -882,13 +883,5 @@ impl WorkerCore {
         self.now_us = now_us;
         self.unix_us = now.unix_us;
         self.upstream.set_now(self.now_us);
-    }
-
-    /// xorshift64: good enough to pick a shard.
-    fn random(&mut self) -> u64 {
-        self.random ^= self.random << 13;
-        self.random ^= self.random >> 7;
-        self.random ^= self.random << 17;
-        self.random
     }
 }

@@ -539,7 +539,7 @@ impl WorkerCore {
                 let count = found.len() as u64;
                 match count {
                     0 => scatter.parts[0].clone(),
-                    _ => found[(self.random() % count) as usize].clone(),
+                    _ => found[self.rng.below(count) as usize].clone(),
                 }
             }
             Merge::Cursor(step) => {

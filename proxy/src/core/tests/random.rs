@@ -3,19 +3,8 @@
 
 use super::*;
 use holdfast_proto::frame::{RecordOp, UnblockReason};
+use holdfast_proto::rng::Rng;
 use std::collections::BTreeMap;
-
-/// xorshift64: one seed decides everything.
-struct Dice(u64);
-
-impl Dice {
-    fn below(&mut self, bound: usize) -> usize {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        (self.0 % bound as u64) as usize
-    }
-}
 
 /// The replicated state of a shard, as the state machine's rules say.
 #[derive(Default)]
@@ -75,7 +64,7 @@ impl Shard {
 
 struct Chaos {
     world: World,
-    dice: Dice,
+    dice: Rng,
     shard: Shard,
     primary: usize,
     term: u64,
@@ -89,7 +78,7 @@ impl Chaos {
     fn new(seed: u64) -> Self {
         Self {
             world: World::new(1),
-            dice: Dice(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1),
+            dice: Rng::new(seed),
             shard: Shard::default(),
             primary: 0,
             term: 1,
@@ -120,10 +109,10 @@ impl Chaos {
             let mut payload = Vec::new();
             payload.put_u64_le(self.term);
             // Sometimes it does not know yet.
-            let hint = if self.dice.below(2) == 0 { 0 } else { self.primary as u64 + 1 };
+            let hint = if self.dice.index(2) == 0 { 0 } else { self.primary as u64 + 1 };
             payload.put_u64_le(hint);
             answer(AnswerStatus::NotPrimary, payload)
-        } else if self.dice.below(20) == 0 {
+        } else if self.dice.index(20) == 0 {
             answer(AnswerStatus::Busy, Vec::new())
         } else {
             match &request {
@@ -161,7 +150,7 @@ impl Chaos {
             self.up[link] = false;
             self.collect();
             // Some of what was sent still reaches the node; its answers are lost.
-            for _ in 0..self.dice.below(4) {
+            for _ in 0..self.dice.index(4) {
                 self.node_step(link);
             }
             self.requests[link].clear();
@@ -182,7 +171,7 @@ impl Chaos {
     }
 
     fn fail_over(&mut self) {
-        self.primary = (self.primary + 1 + self.dice.below(2)) % 3;
+        self.primary = (self.primary + 1 + self.dice.index(2)) % 3;
         self.term += 1;
         if self.up[self.primary] {
             self.announce();
@@ -197,11 +186,11 @@ impl Chaos {
 
     fn step(&mut self) {
         self.collect();
-        let link = self.dice.below(3);
-        match self.dice.below(100) {
+        let link = self.dice.index(3);
+        match self.dice.index(100) {
             0 => self.cut(link),
             1..=3 => self.join(link),
-            4 if self.dice.below(4) == 0 => self.fail_over(),
+            4 if self.dice.index(4) == 0 => self.fail_over(),
             5..=30 => self.deliver(link),
             31..=55 => self.deliver(self.primary),
             56..=85 => self.node_step(self.primary),
@@ -244,11 +233,11 @@ fn run(seed: u64) -> usize {
     let mut told: Vec<String> = vec![String::new(); clients.len()];
     let mut writes = 0;
     for _ in 0..3_000 {
-        if chaos.dice.below(10) == 0 {
-            let who = chaos.dice.below(clients.len());
-            let which = chaos.dice.below(2);
+        if chaos.dice.index(10) == 0 {
+            let who = chaos.dice.index(clients.len());
+            let which = chaos.dice.index(2);
             let [zero, one] = counts[who];
-            match chaos.dice.below(10) {
+            match chaos.dice.index(10) {
                 0 => {
                     chaos.world.send(clients[who], &format!("GET c{who}{which}"));
                     expected[who].push_str(&format!("={}\r\n", counts[who][which]));
