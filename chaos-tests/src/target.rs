@@ -103,7 +103,7 @@ pub trait Target: Send + Sync {
     /// Makes exactly these link faults hold.
     fn set_links(&self, faults: &BTreeSet<LinkFault>) -> anyhow::Result<()>;
 
-    /// Gives a node its file of injected faults (docs/operations.md); empty for none.
+    /// Gives a node its file of injected faults (docs/testing.md); empty for none.
     fn inject(&self, name: &str, faults: &str) -> anyhow::Result<()>;
 
     /// The process that is the primary of a shard.

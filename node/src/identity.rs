@@ -51,7 +51,7 @@ pub enum DataDirError {
     )]
     Incomplete { path: PathBuf, lacks: &'static str },
     #[error(
-        "data-dir {path}: raft/ is {is}. Is the right disk mounted there? If the right log is lost, see \"A node's log is damaged\" in docs/operations.md"
+        "data-dir {path}: raft/ is {is}. Is the right disk mounted there? If the right log is lost, see \"A log or checkpoint is damaged\" in docs/troubleshooting.md"
     )]
     OtherLog { path: PathBuf, is: &'static str },
     #[error(

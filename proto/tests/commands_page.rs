@@ -36,7 +36,7 @@ fn page() -> String {
         "# Commands\n\n\
          Every command and subcommand of Redis OSS 7.2, those of later servers that there are here, and\n\
          what becomes of them. The setting `compatibility` says which of them exist for clients\n\
-         ([operations.md](operations.md)). Generated from the table of commands (`proto/commands`):\n\
+         ([configuration.md](configuration.md)). Generated from the table of commands (`proto/commands`):\n\
          `HOLDFAST_WRITE_DOCS=1 cargo test -p holdfast-proto --test commands_page`. Reasons for the\n\
          differences are in [differences.md](differences.md).\n\n",
     );

@@ -1,8 +1,7 @@
-//! Rules that the compiler does not know: a setting that can be set does something, and a test that is written runs.
+//! Rules that the compiler does not know: a setting does something and is documented, and a test that is written runs.
 
 #![allow(clippy::unwrap_used)] // Helpers of tests are tests.
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
@@ -31,6 +30,17 @@ fn every_setting_has_a_reader() {
     assert!(unread.is_empty(), "nobody reads {unread:?}");
 }
 
+#[test]
+fn every_setting_is_documented() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
+    let page = fs::read_to_string(root.join("docs/configuration.md")).unwrap();
+    let missing: Vec<&str> = holdfast_proto::parameters::settings()
+        .map(|parameter| parameter.name)
+        .filter(|name| !page.contains(&format!("`{name}`")))
+        .collect();
+    assert!(missing.is_empty(), "docs/configuration.md does not name {missing:?}");
+}
+
 /// Where `tests/all.rs` is the program, a file beside it that it does not name would never be compiled.
 #[test]
 fn every_file_of_tests_belongs_to_a_program() {
@@ -55,20 +65,4 @@ fn every_file_of_tests_belongs_to_a_program() {
         }
     }
     assert!(forgotten.is_empty(), "no program has {forgotten:?}: tests/all.rs should name them");
-}
-
-#[test]
-fn the_checklist_names_tests_that_exist() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
-    let crates =
-        ["chaos-tests", "cli", "consensus", "engine", "node", "proto", "proxy", "sentinel"];
-    let code: String = crates.iter().map(|name| sources(&root.join(name))).collect();
-    let functions: BTreeSet<&str> =
-        code.split("fn ").filter_map(|rest| Some(rest.split_once('(')?.0)).collect();
-    let page = fs::read_to_string(root.join("docs/checklist.md")).unwrap();
-    let is_test = |word: &&str| word.matches('_').count() > 1 && !word.contains(['/', '.', ' ']);
-    let named: Vec<&str> = page.split('`').skip(1).step_by(2).filter(is_test).collect();
-    assert!(named.len() > 100, "{named:?}");
-    let missing: Vec<_> = named.iter().filter(|name| !functions.contains(*name)).collect();
-    assert!(missing.is_empty(), "there are no tests {missing:?}");
 }

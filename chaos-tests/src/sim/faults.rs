@@ -112,7 +112,7 @@ impl World {
                     return false;
                 }
                 let (shard, index, _) = files[(bit as usize / 7) % files.len()];
-                // Between its last scrub and `recover` that would cost the shard: docs/limits.md.
+                // Between its last scrub and `recover` that would cost the shard.
                 if self.plan.with_operator && self.leader_of(shard.0).is_none() {
                     return false;
                 }

@@ -4,7 +4,7 @@
 //! reader and answers; the replicas with their raft logs and leases, the engine and its checkpoints
 //! are in it; `holdfast_proxy::core` is a proxy worker; `holdfast_sentinel::core` is what sentinels
 //! decide. Simulated are what surrounds them: network, disks, clocks, threads, processes. See
-//! docs/simulation.md.
+//! docs/testing.md.
 //!
 //! In reading order: [`plan`] says what a seed stands for, `world` is the event loop, `faults` and
 //! `scenes` are what goes wrong, `nodes`, `links`, `sentinels`, `orders` and `clients` put the processes

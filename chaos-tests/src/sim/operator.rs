@@ -1,4 +1,4 @@
-//! An operator who comes when all faults are over, and does what docs/operations.md says.
+//! An operator who comes when all faults are over, and does what docs/troubleshooting.md says.
 
 use std::time::Duration;
 

@@ -96,7 +96,7 @@ fn a_replica_whose_memory_failed_is_rebuilt() {
     assert!(elections > 3, "the primary handed over");
 }
 
-/// Those of the table in docs/simulation.md. What they showed is pinned at lower levels too, as any
+/// Seeds that once failed. What they showed is pinned at lower levels too, as any
 /// change of the code makes other runs of them.
 #[test]
 fn seeds_that_once_failed_run_clean() {
@@ -191,7 +191,7 @@ fn the_first_leader_of_a_recovery_may_have_only_a_checkpoint() {
     assert_eq!(run_caught(&PlanKind::Blackout.plan(40_100_396), false).violation, None);
 }
 
-/// Those of the table in docs/simulation.md.
+/// Seeds that once failed.
 #[test]
 fn power_may_fail_while_voters_change() {
     for seed in [17, 66, 222, 354, 594, 3510, 4031, 46_100_902, 48_000_024, 1_799_097_001_371] {
@@ -199,7 +199,7 @@ fn power_may_fail_while_voters_change() {
     }
 }
 
-/// Those of the table in docs/simulation.md.
+/// Seeds that once failed.
 #[test]
 fn deadly_records_and_damage_may_meet_other_faults() {
     for seed in [109, 240, 327, 454, 522, 807, 48_002_482] {

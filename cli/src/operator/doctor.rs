@@ -45,9 +45,7 @@ pub(super) async fn run(cluster: &ClusterArgs) -> anyhow::Result<()> {
     // Of a healthy cluster they are news, and nothing to be mended.
     let findings = report.findings.into_iter().filter(|_| report.condition != Condition::Healthy);
     let mut found: Vec<Advice> = findings
-        .map(|finding| {
-            advice(finding, "see `holdfast events`, and docs/operations.md: When something fails")
-        })
+        .map(|finding| advice(finding, "see `holdfast events`, and docs/troubleshooting.md"))
         .collect();
     found.extend(examine_places(&topology));
     found.extend(examine_paths(
@@ -250,11 +248,11 @@ async fn examine_proxy(uri: &str, via: Option<&String>, file: &ClusterFile) -> O
         Err(_) => Some(advice(format!("proxy {shown} does not answer"), "is it running?")),
         Ok(Err(error)) => {
             let text = format!("clients cannot connect to {shown}: {error:#}");
-            Some(advice(text, "docs/operations.md: The proxies' certificate"))
+            Some(advice(text, "docs/security.md: The proxies' certificate"))
         }
         Ok(Ok(Some(days))) if days < 21 => {
             let text = format!("the certificate of {shown} ends in {days} days");
-            Some(advice(text, "docs/operations.md: The proxies' certificate"))
+            Some(advice(text, "docs/security.md: The proxies' certificate"))
         }
         Ok(Ok(_)) => None,
     }

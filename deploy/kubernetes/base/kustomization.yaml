@@ -1,4 +1,4 @@
-# A cluster without its configuration and size: see ../small, ../production and docs/kubernetes.md.
+# A cluster without its configuration and size: see ../small, ../production and docs/deploy.md.
 resources:
   - sentinel.yaml
   - node.yaml

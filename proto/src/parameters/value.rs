@@ -161,7 +161,7 @@ words! {
     /// `acl-pubsub-default`: channels of a new user.
     NewUsersChannels { All = "allchannels", None = "resetchannels", }
 
-    /// `command-profile`: which commands clients are refused (docs/operations.md).
+    /// `command-profile`: which commands clients are refused (docs/configuration.md).
     CommandProfile { Open = "open", Managed = "managed", }
 
     /// `enable-debug-command`.

@@ -7,7 +7,7 @@ use std::io::BufReader;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Check a history file (JSON lines, see docs/chaos.md): linearizability, serializability, exactly-once.
+/// Check a history file (JSON lines, see docs/testing.md): linearizability, serializability, exactly-once.
 #[derive(clap::Args)]
 pub(crate) struct CheckArgs {
     file: PathBuf,
