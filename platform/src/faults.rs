@@ -1,7 +1,8 @@
 //! Faults that tests inject into a running process: failing, full and slow disks, death at a chosen
 //! step of a write, clocks that are wrong.
 //!
-//! Off, and without cost beyond a relaxed load, unless the environment asks for them:
+//! Release builds have none of them ([`AVAILABLE`]). In other builds they are off, and cost no more than a relaxed load,
+//! unless the environment asks for them:
 //!
 //! | variable | meaning |
 //! | --- | --- |
@@ -43,6 +44,10 @@ use std::thread;
 use std::time::Duration;
 
 use crate::power;
+
+/// Whether this build can inject faults. Not tied to the feature `simulation`: building the whole workspace turns that
+/// on for every binary.
+pub const AVAILABLE: bool = cfg!(any(debug_assertions, feature = "fault-injection"));
 
 /// How often the file is looked at.
 pub const POLL: Duration = Duration::from_millis(20);
@@ -183,7 +188,7 @@ impl Faults {
             ("HOLDFAST_BOOT_ID", "boot-id"),
         ];
         for (variable, name) in variables {
-            if let Ok(value) = std::env::var(variable) {
+            if let Some(value) = requested(variable) {
                 let wrong = || format!("{variable}: {value:?} is not understood");
                 faults.add(&format!("{name} {value}")).ok_or_else(wrong)?;
             }
@@ -216,7 +221,12 @@ impl Faults {
 
 /// Known before [`start`]: the allocator asks first.
 pub(crate) fn memory_limit() -> Option<u64> {
-    std::env::var("HOLDFAST_MEMORY_MB").ok()?.parse::<u64>().ok()?.checked_mul(1 << 20)
+    requested("HOLDFAST_MEMORY_MB")?.parse::<u64>().ok()?.checked_mul(1 << 20)
+}
+
+/// The only way from outside the process to a fault.
+fn requested(variable: &str) -> Option<String> {
+    AVAILABLE.then(|| std::env::var(variable).ok()).flatten()
 }
 
 fn parse_failpoint(text: &str) -> Option<(Point, u64)> {
@@ -248,7 +258,7 @@ pub fn start(data_dir: Option<&Path>) -> Result<(), String> {
         tracing::warn!(?env, "this process injects faults, as its environment asks for");
         env.install(crate::clock::true_monotonic());
     }
-    let asked = std::env::var_os("HOLDFAST_FAULTS").is_some_and(|value| value == "1");
+    let asked = requested("HOLDFAST_FAULTS").is_some_and(|value| value == "1");
     let Some(data_dir) = data_dir.filter(|_| asked) else { return Ok(()) };
     power::watch();
     let path = data_dir.join(FILE);
@@ -434,6 +444,31 @@ pub(crate) fn wall_offset_us(now: impl FnOnce() -> Duration) -> i64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Runs itself again with the variables set. For a release's half: `cargo test --release -p holdfast-platform`.
+    #[test]
+    fn only_builds_for_tests_heed_the_environment() {
+        const NAME: &str = "faults::tests::only_builds_for_tests_heed_the_environment";
+        if std::env::var_os("HOLDFAST_DEADLY").is_none() {
+            let variables = [
+                ("HOLDFAST_DEADLY", "tear:x"),
+                ("HOLDFAST_MEMORY_MB", "1"),
+                ("HOLDFAST_FAULTS", "1"),
+            ];
+            let mut again = std::process::Command::new(std::env::current_exe().unwrap());
+            let output = again.args(["--exact", NAME]).envs(variables).output().unwrap();
+            let said = String::from_utf8_lossy(&output.stdout);
+            assert!(said.contains(" 1 passed"), "{said}");
+            return;
+        }
+        let data_dir = tempfile::tempdir().unwrap();
+        start(None).unwrap();
+        let tears = strike(b"x", || true);
+        std::fs::write(data_dir.path().join(FILE), "full").unwrap();
+        start(Some(data_dir.path())).unwrap();
+        let is_for_tests = cfg!(any(debug_assertions, feature = "fault-injection"));
+        assert_eq!([tears, is_full(), memory_limit().is_some()], [is_for_tests; 3]);
+    }
 
     #[test]
     fn a_file_names_faults_and_nonsense_is_refused() {

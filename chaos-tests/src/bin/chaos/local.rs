@@ -88,6 +88,10 @@ impl LocalArgs {
 }
 
 pub(crate) fn run(args: &LocalArgs) -> anyhow::Result<bool> {
+    anyhow::ensure!(
+        holdfast_platform::faults::AVAILABLE,
+        "a release build injects no faults: build `chaos` and `holdfast` with --features holdfast-cli/fault-injection"
+    );
     if let Some(code) = network::enter(!args.no_namespaces)? {
         std::process::exit(code);
     }
