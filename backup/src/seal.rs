@@ -92,7 +92,8 @@ impl KeyRing {
     /// Reads a file of keys.
     pub fn load(path: &Path) -> Result<Self, crate::BackupError> {
         let file = |reason| crate::BackupError::File { path: path.to_owned(), reason };
-        let text = std::fs::read_to_string(path).map_err(|error| file(error.to_string()))?;
+        let text =
+            holdfast_platform::text_file::read(path).map_err(|error| file(error.to_string()))?;
         Self::parse(&text).map_err(file)
     }
 

@@ -4,6 +4,7 @@ use crate::client::{ClientTls, Connection, Uri};
 use anyhow::Context;
 use holdfast_backup::StoreConfig;
 use holdfast_platform::mtls::{Mtls, MtlsConfig, Role, grpc};
+use holdfast_platform::text_file;
 use holdfast_proto::sentinel_client::SentinelClient;
 use holdfast_proto::{internal, v1};
 use serde::{Deserialize, Serialize};
@@ -39,7 +40,7 @@ impl ClusterFile {
     pub const NAME: &str = "cluster.toml";
 
     pub fn load(path: &Path) -> anyhow::Result<Self> {
-        let text = std::fs::read_to_string(path)
+        let text = text_file::read(path)
             .with_context(|| format!("read {} (is it a cluster's folder?)", path.display()))?;
         let mut file: Self =
             toml::from_str(&text).with_context(|| format!("{}", path.display()))?;
@@ -57,8 +58,8 @@ impl ClusterFile {
         // That one is handed out again later, so it is the one to rotate, also on a machine that has both; unless it lacks a key.
         let beside = path.with_file_name("backup.key");
         if let Some(backup) = &mut file.backup
-            && let Ok(own) = std::fs::read_to_string(&beside)
-            && let named = std::fs::read_to_string(&backup.key_file).unwrap_or_default()
+            && let Ok(own) = text_file::read(&beside)
+            && let named = text_file::read(&backup.key_file).unwrap_or_default()
             && named.lines().all(|key| own.contains(key))
         {
             backup.key_file = beside;

@@ -70,6 +70,10 @@ struct NodeArgs {
 pub fn main() {
     let cli = Cli::from_arg_matches(&examples::command().get_matches())
         .unwrap_or_else(|error| error.exit());
+    // These three write files that other users need, such as `tls/ca.crt`, and protect their secrets one by one.
+    if !matches!(cli.command, Command::Up(_) | Command::Init(_) | Command::Man(_)) {
+        holdfast_platform::private::restrict_new_files();
+    }
     let result = match &cli.command {
         Command::Up(args) => up::run(args),
         Command::Node(args) => match (&args.command, &args.daemon) {

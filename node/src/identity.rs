@@ -19,7 +19,7 @@ use holdfast_consensus::{LogError, LogStore as _};
 use holdfast_platform::config_file::to_hex;
 use holdfast_platform::folder_lock::FolderLock;
 use holdfast_platform::starts::{self, Start};
-use holdfast_platform::{durable, random};
+use holdfast_platform::{durable, private, random};
 use holdfast_proto::ids::ShardId;
 use serde::{Deserialize, Serialize};
 use std::fs;
@@ -81,7 +81,9 @@ impl DataDir {
     /// Opens or makes the directory, and takes its lock.
     pub(crate) fn open(path: &Path) -> Result<Self, DataDirError> {
         let io = |source| DataDirError::Io { path: path.to_owned(), source };
-        fs::create_dir_all(path).map_err(io)?;
+        private::create_dir(path).map_err(io)?;
+        // It may be a link to another disk.
+        private::restrict(&path.join("raft"));
         let Some(lock) = FolderLock::take(path).map_err(io)? else {
             return Err(DataDirError::InUse(path.to_owned()));
         };

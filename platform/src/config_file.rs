@@ -92,7 +92,7 @@ pub fn check_log_level(level: &str) -> Result<(), Wrong> {
 }
 
 fn read_text(path: &Path) -> Result<String, ConfigError> {
-    std::fs::read_to_string(path)
+    crate::text_file::read(path)
         .map_err(|source| ConfigError::Read { path: path.to_owned(), source })
 }
 
@@ -204,6 +204,20 @@ mod tests {
             "x.toml:3: shape: must not be 14"
         );
         assert!(Sample::from_file(Path::new("/nowhere/x")).is_err());
+    }
+
+    #[test]
+    fn files_saved_on_windows_are_read() {
+        use crate::text_file::tests::as_saved_on_windows;
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for bytes in as_saved_on_windows("cluster-id = '0aff'\nsentinels = ['h:1']\n") {
+            std::fs::write(&file, bytes).unwrap();
+            assert_eq!(Sample::from_file(file.path()).unwrap().cluster_id.0, [10, 255]);
+        }
+        for bytes in as_saved_on_windows(&format!("{}\n", "07".repeat(32))) {
+            std::fs::write(&file, bytes).unwrap();
+            assert_eq!(load_secret(None, Some(file.path())).unwrap(), [7; 32]);
+        }
     }
 
     #[test]

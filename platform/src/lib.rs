@@ -1,7 +1,7 @@
 //! What all processes of a cluster have in common around their cores: time, files, ports.
 //!
 //! [`clock`] is the machine's time and [`clocks`] what most machines show, [`beats`] come regularly; [`config_file`] reads
-//! configuration and secrets; [`durable`] writes files and ends the process when a disk fails,
+//! configuration and secrets, [`text_file`] whatever people save; [`private`] keeps files from other users; [`durable`] writes files and ends the process when a disk fails,
 //! [`room`] waits when it is full, [`starts`] tells a process from its predecessors on the same folder; [`tcp`] notices broken paths
 //! between processes, [`mtls`] secures them, [`socket`] shortens them on one machine,
 //! [`tls`] keeps clients' certificates fresh, [`door`] says who may wait at a port and [`handshakes`] what they may cost, [`http`] and [`metrics`] answer Prometheus, [`usage`] is what the process takes and [`memory`] what it may,
@@ -30,6 +30,7 @@ pub mod mtls;
 pub mod names;
 pub mod ports;
 pub mod power;
+pub mod private;
 pub mod random;
 pub mod room;
 pub mod runtime;
@@ -38,6 +39,7 @@ pub mod socket;
 pub mod starts;
 pub mod systemd;
 pub mod tcp;
+pub mod text_file;
 pub mod ticks;
 pub mod tls;
 pub mod usage;

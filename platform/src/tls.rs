@@ -2,6 +2,7 @@
 //! files change.
 
 use crate::short_chains::ShortChains;
+use crate::text_file;
 use anyhow::{Context, bail};
 use rustls::crypto::{CipherSuiteCommon, CryptoProvider};
 use rustls::pki_types::pem::PemObject;
@@ -144,8 +145,9 @@ impl TlsFiles {
     fn load(&self) -> anyhow::Result<ServerConfig> {
         let provider = provider();
         let chain = certificates(&self.cert)?;
-        let key = PrivateKeyDer::from_pem_file(&self.key)
-            .with_context(|| format!("reading the private key {}", self.key.display()))?;
+        let reading = || format!("reading the private key {}", self.key.display());
+        let key = text_file::read_pem(&self.key).with_context(reading)?;
+        let key = PrivateKeyDer::from_pem_slice(&key).with_context(reading)?;
         let builder = ServerConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&[&rustls::version::TLS13, &rustls::version::TLS12])
             .context("choosing TLS versions")?;
@@ -220,11 +222,12 @@ fn now() -> Duration {
     SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default()
 }
 
-fn certificates(path: &Path) -> anyhow::Result<Vec<CertificateDer<'static>>> {
-    let found: Result<Vec<_>, _> = CertificateDer::pem_file_iter(path)
-        .with_context(|| format!("reading certificates from {}", path.display()))?
-        .collect();
-    let found = found.with_context(|| format!("reading certificates from {}", path.display()))?;
+/// The certificates of a PEM file: at least one.
+pub fn certificates(path: &Path) -> anyhow::Result<Vec<CertificateDer<'static>>> {
+    let reading = || format!("reading certificates from {}", path.display());
+    let pem = text_file::read_pem(path).with_context(reading)?;
+    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
+    let found = found.with_context(reading)?;
     if found.is_empty() {
         bail!("{} holds no certificate", path.display());
     }
@@ -327,6 +330,21 @@ mod tests {
         let (count, error) = refusal.expect("all were taken");
         assert_eq!(error, rustls::PeerMisbehaved::TooManyKeyUpdateRequests.into());
         assert!(count >= 1000, "{count}");
+    }
+
+    #[test]
+    fn a_certificate_and_key_saved_on_windows_are_read() {
+        let folder = tempfile::tempdir().unwrap();
+        let files = written(folder.path(), "proxy", 2100);
+        let expiry = TlsSettings::load(&files).unwrap().expiry();
+        let [certs, keys] = [&files.cert, &files.key].map(|path| {
+            text_file::tests::as_saved_on_windows(&std::fs::read_to_string(path).unwrap())
+        });
+        for (cert, key) in certs.into_iter().zip(keys) {
+            std::fs::write(&files.cert, cert).unwrap();
+            std::fs::write(&files.key, key).unwrap();
+            assert_eq!(TlsSettings::load(&files).unwrap().expiry(), expiry);
+        }
     }
 
     #[test]

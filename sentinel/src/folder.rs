@@ -14,7 +14,6 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
@@ -118,9 +117,9 @@ impl Folder {
         let dir = config.data_dir.clone();
         let named = || format!("data-dir {}", dir.display());
         let cipher = config.load_cipher()?;
-        // Other users' processes may have their folders beside this one.
-        dir.parent().map_or(Ok(()), fs::create_dir_all).with_context(named)?;
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(&dir).with_context(named)?;
+        holdfast_platform::private::create_dir(&dir).with_context(named)?;
+        // It may be a link to another disk.
+        holdfast_platform::private::restrict(&dir.join(LOG));
         let lock = FolderLock::take(&dir)
             .with_context(named)?
             .with_context(|| format!("{} is used by another process", dir.display()))?;

@@ -227,7 +227,7 @@ fn retries(retry_timeout: Duration) -> RetryConfig {
 
 fn read_credentials(path: &FilePath) -> Result<Credentials, BackupError> {
     let file = |reason: String| BackupError::File { path: path.to_owned(), reason };
-    let text = std::fs::read_to_string(path).map_err(|error| file(error.to_string()))?;
+    let text = holdfast_platform::text_file::read(path).map_err(|error| file(error.to_string()))?;
     // Not the parser's whole text: it would show the secret.
     toml::from_str(&text).map_err(|error| file(error.message().to_owned()))
 }
@@ -242,7 +242,8 @@ fn client_options(ca_file: Option<&FilePath>) -> Result<ClientOptions, BackupErr
         .with_connect_timeout(CONNECT_TIMEOUT);
     if let Some(path) = ca_file {
         let file = |reason: String| BackupError::File { path: path.to_owned(), reason };
-        let pem = std::fs::read(path).map_err(|error| file(error.to_string()))?;
+        let pem = holdfast_platform::text_file::read_pem(path)
+            .map_err(|error| file(error.to_string()))?;
         let bundle = Certificate::from_pem_bundle(&pem).map_err(|error| file(reason(&error)))?;
         options = options.with_no_system_certificates(true);
         for certificate in bundle {

@@ -2,7 +2,6 @@
 
 use anyhow::Context;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
 use std::path::Path;
@@ -42,10 +41,9 @@ impl ClientTls {
 }
 
 fn roots(path: &Path) -> anyhow::Result<RootCertStore> {
-    let read = || format!("read {}", path.display());
     let mut store = RootCertStore::empty();
-    for certificate in CertificateDer::pem_file_iter(path).with_context(read)? {
-        store.add(certificate.with_context(read)?)?;
+    for certificate in holdfast_platform::tls::certificates(path)? {
+        store.add(certificate)?;
     }
     Ok(store)
 }

@@ -34,6 +34,8 @@ fn write(path: &Path, bytes: &[u8], mode: u32) -> anyhow::Result<()> {
         let mut file = tempfile::Builder::new()
             .permissions(Permissions::from_mode(mode))
             .tempfile_in(folder)?;
+        // Whatever the umask is.
+        file.as_file().set_permissions(Permissions::from_mode(mode))?;
         if let Ok(former) = std::fs::metadata(&path)
             && mode == SECRET
             && let Err(error) = keep_readers(file.as_file(), &path, &former)

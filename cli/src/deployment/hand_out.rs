@@ -3,6 +3,7 @@
 use super::files;
 use crate::output::say;
 use anyhow::Context;
+use holdfast_platform::text_file;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -63,7 +64,10 @@ fn copy(from: &Path, to: &Path) -> anyhow::Result<()> {
     let folder = to.parent().expect("it lies in a process's folder");
     fs::create_dir_all(folder).with_context(|| format!("create {}", folder.display()))?;
     if to.ends_with("secret") || to.ends_with("backup.key") {
-        keep_other_keys(to, &String::from_utf8_lossy(&content))?;
+        keep_other_keys(
+            to,
+            &text_file::decode(&content).with_context(|| from.display().to_string())?,
+        )?;
     }
     files::write_secret(to, &content)
 }
@@ -71,7 +75,7 @@ fn copy(from: &Path, to: &Path) -> anyhow::Result<()> {
 /// The lines of a file that its new content lacks may be the last copies of keys that data are encrypted with.
 fn keep_other_keys(path: &Path, new: &str) -> anyhow::Result<()> {
     let aside = path.with_added_extension("replaced");
-    let [old, kept] = [path, &aside].map(|file| fs::read_to_string(file).unwrap_or_default());
+    let [old, kept] = [path, &aside].map(|file| text_file::read(file).unwrap_or_default());
     let others = old.lines().filter(|line| !new.contains(line) && !kept.contains(line));
     let others: String = others.flat_map(|line| [line, "\n"]).collect();
     if !others.is_empty() {

@@ -6,6 +6,7 @@ use crate::deployment::files::random_hex;
 use crate::output::say;
 use anyhow::{Context, bail};
 use holdfast_platform::clock;
+use holdfast_platform::text_file;
 use holdfast_proto::sentinel_client::ClientError;
 use holdfast_proto::v1::PasswordRotation;
 use holdfast_proto::v1::access_change::Step;
@@ -43,7 +44,7 @@ impl RotateArgs {
     /// Given from elsewhere, if it is.
     fn given(&self) -> anyhow::Result<Option<String>> {
         let text = match (&self.password_file, &self.password_command) {
-            (Some(path), _) => std::fs::read_to_string(path)
+            (Some(path), _) => text_file::read(path)
                 .with_context(|| format!("read the password from {}", path.display()))?,
             (None, Some(command)) => {
                 let output = std::process::Command::new("sh")
@@ -54,7 +55,8 @@ impl RotateArgs {
                 if !output.status.success() {
                     bail!("the command that prints the password failed: {}", output.status);
                 }
-                String::from_utf8(output.stdout).context("the password is not UTF-8")?
+                text_file::decode(&output.stdout)
+                    .context("read the password that the command prints")?
             }
             (None, None) => return Ok(None),
         };

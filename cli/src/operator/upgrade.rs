@@ -7,6 +7,7 @@ use crate::output::say;
 use anyhow::{Context, bail, ensure};
 use holdfast_node::Config as NodeConfig;
 use holdfast_platform::mtls::Role;
+use holdfast_platform::text_file;
 use holdfast_proto::v1::Topology;
 use holdfast_sentinel::reports::condition::{self, Condition};
 use rustix::process::{Pid, Signal, kill_process};
@@ -177,7 +178,7 @@ fn leave_out_removed(processes: &mut Vec<Process>, topology: &Topology) {
 impl Process {
     /// Of a node.
     fn peer_addr(&self) -> Option<String> {
-        let text = std::fs::read_to_string(&self.config).ok()?;
+        let text = text_file::read(&self.config).ok()?;
         let config: NodeConfig = toml::from_str(&text).ok()?;
         Some(config.advertised(config.peer_listen))
     }

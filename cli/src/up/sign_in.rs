@@ -3,6 +3,7 @@
 use crate::cluster::ClusterAccess;
 use crate::deployment::files;
 use crate::operator;
+use holdfast_platform::text_file;
 use std::path::Path;
 
 /// In the data folder.
@@ -12,7 +13,7 @@ const NAME: &str = "up";
 /// Its token. It is made once: if somebody deletes the operator, it stays away.
 pub(crate) async fn token(data_dir: &Path, access: &ClusterAccess) -> anyhow::Result<String> {
     let path = data_dir.join(TOKEN);
-    if let Ok(token) = std::fs::read_to_string(&path) {
+    if let Ok(token) = text_file::read(&path) {
         return Ok(token.trim().to_owned());
     }
     let token = files::random_hex::<32>();

@@ -27,8 +27,9 @@ pub struct Pem {
 impl Pem {
     /// Reads the files without looking into them.
     pub fn read(config: &MtlsConfig) -> anyhow::Result<Self> {
-        let read =
-            |path: &Path| std::fs::read(path).with_context(|| format!("read {}", path.display()));
+        let read = |path: &Path| {
+            crate::text_file::read_pem(path).with_context(|| format!("read {}", path.display()))
+        };
         let chain = read(&config.cert_file)?;
         let key = config.key_file.as_deref().map_or_else(|| Ok(chain.clone()), read)?;
         Ok(Self { chain, key, authorities: read(&config.ca_file)? })

@@ -6,13 +6,14 @@ use crate::deployment::files::{lock, random_hex, write_secret};
 use crate::output::say;
 use anyhow::Context;
 use holdfast_backup::KeyRing;
+use holdfast_platform::text_file;
 use std::os::unix::fs::{MetadataExt as _, chown};
 
 pub(super) fn export(store: &StoreArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
     let path = store.config(cluster)?.key_file;
     // Only what can be used is worth keeping.
     let ring = KeyRing::load(&path)?;
-    let text = std::fs::read_to_string(&path).with_context(|| path.display().to_string())?;
+    let text = text_file::read(&path).with_context(|| path.display().to_string())?;
     let keys: Vec<&str> = text.lines().map(str::trim).filter(|line| is_key(line)).collect();
     if cluster.json {
         say!("{}", serde_json::json!({ "current": ring.current().id(), "keys": keys }));
@@ -28,7 +29,7 @@ pub(super) fn rotate(store: &StoreArgs, cluster: &ClusterArgs) -> anyhow::Result
     KeyRing::load(&path)?;
     let (path, owner) = (path.canonicalize()?, path.metadata()?);
     let _lock = lock(path.parent().unwrap_or(&path))?;
-    let text = format!("{}\n{}", random_hex::<32>(), std::fs::read_to_string(&path)?);
+    let text = format!("{}\n{}", random_hex::<32>(), text_file::read(&path)?);
     write_secret(&path, text.as_bytes())?;
     // Nodes may run as another user than the operator. A failure has been warned of, and must not hide that the key is there.
     let _ = chown(&path, Some(owner.uid()), Some(owner.gid()));
