@@ -143,8 +143,8 @@ pub(crate) struct ControlLoop {
     pub(crate) answers:
         (mpsc::UnboundedSender<registration::Input>, mpsc::UnboundedReceiver<registration::Input>),
     pub(crate) client_addr: String,
-    /// What clients speak there.
-    pub(crate) tls: bool,
+    /// What clients are shown there; `None` without TLS.
+    pub(crate) tls: Option<holdfast_platform::tls::TlsSettings>,
     pub(crate) admin_addr: watch::Receiver<OwnAddress>,
     pub(crate) proof: siblings::Proof,
     pub(crate) topology: watch::Receiver<Arc<v1::Topology>>,
@@ -238,7 +238,7 @@ impl ControlLoop {
                     let (sentinels, told) = (self.sentinels.clone(), self.answers.0.clone());
                     let client_addr = self.client_addr.clone();
                     let (admin_addr, tls) =
-                        (self.admin_addr.borrow().present.to_string(), self.tls);
+                        (self.admin_addr.borrow().present.to_string(), self.tls.is_some());
                     let founding = self.topology.borrow().founding().0;
                     let request = v1::RegisterProxyRequest {
                         client_addr,
@@ -279,6 +279,7 @@ impl ControlLoop {
             proxy_id,
             failovers,
             tls,
+            clients_expiry_s: self.tls.as_ref().map(|tls| tls.expiry().as_secs()),
             colocation_rules: Some(rules),
             admin_addr: self.admin_addr.borrow().present.to_string(),
             founding: self.topology.borrow().founding().0,

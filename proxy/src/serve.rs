@@ -153,7 +153,7 @@ async fn serve(config: Config) -> anyhow::Result<()> {
         topology: topology.clone(),
     };
     tokio::spawn(http::serve_members(admin_listener, admin.pages(), mtls.clone()));
-    if let (Some(files), Some(tls)) = (files, tls) {
+    if let (Some(files), Some(tls)) = (files, tls.clone()) {
         tokio::spawn(tls.follow(files, hangup));
     }
     let superseded = Arc::new(Notify::new());
@@ -165,7 +165,7 @@ async fn serve(config: Config) -> anyhow::Result<()> {
         registration: Registration::new(reply.proxy_id, reply.workers),
         answers: mpsc::unbounded_channel(),
         client_addr,
-        tls: config.listen.is_some(),
+        tls: tls.filter(|_| config.listen.is_some()),
         proof: Proof { token: internal::token(&secret), mtls },
         inbox,
         superseded: Arc::clone(&superseded),

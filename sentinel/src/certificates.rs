@@ -1,4 +1,4 @@
-//! What the processes last said of their internal certificates. It is only shown, and decides nothing.
+//! What the processes last said of their certificates. It is only shown, and decides nothing.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -12,14 +12,34 @@ use crate::reports::{condition, names};
 /// Proxies get a new id with each start; beyond this many entries the oldest proxy is forgotten.
 const PROCESSES_MAX: usize = 4096;
 
-/// By role and id; `None` for a process without TLS.
+/// By role and id.
 #[derive(Default)]
-pub(crate) struct Certificates(Mutex<BTreeMap<(Role, u64), Option<v1::InternalTls>>>);
+pub(crate) struct Certificates(Mutex<BTreeMap<(Role, u64), Heard>>);
+
+struct Heard {
+    /// `None` for a process without internal TLS.
+    tls: Option<v1::InternalTls>,
+    /// Unix time at which the certificate expires that a proxy shows to clients.
+    clients_expiry_s: Option<u64>,
+}
 
 impl Certificates {
     pub(crate) fn note(&self, role: Role, id: u64, tls: Option<v1::InternalTls>) {
+        self.insert(role, id, Heard { tls, clients_expiry_s: None });
+    }
+
+    pub(crate) fn note_proxy(
+        &self,
+        id: u64,
+        tls: Option<v1::InternalTls>,
+        clients_expiry_s: Option<u64>,
+    ) {
+        self.insert(Role::Proxy, id, Heard { tls, clients_expiry_s });
+    }
+
+    fn insert(&self, role: Role, id: u64, news: Heard) {
         let mut heard = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        heard.insert((role, id), tls);
+        heard.insert((role, id), news);
         if heard.len() > PROCESSES_MAX
             && let Some((&oldest, _)) = heard.range((Role::Proxy, 0)..).next()
         {
@@ -37,9 +57,14 @@ impl Certificates {
         let proxies = proxies.map(|proxy| (Role::Proxy, proxy.id, proxy.client_addr.clone()));
         let heard = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let status = |(role, id, name)| {
-            let tls = *heard.get(&(role, id))?;
-            let left_s = tls.map_or(0, |tls| tls.expiry_s.saturating_sub(clock::wall_ms() / 1000));
-            Some(v1::CertificateStatus { process: format!("{role} {name}"), tls, left_s })
+            let Heard { tls, clients_expiry_s } = *heard.get(&(role, id))?;
+            let left_s = |expiry_s: u64| expiry_s.saturating_sub(clock::wall_ms() / 1000);
+            Some(v1::CertificateStatus {
+                process: format!("{role} {name}"),
+                tls,
+                left_s: tls.map_or(0, |tls| left_s(tls.expiry_s)),
+                clients_left_s: clients_expiry_s.map(left_s),
+            })
         };
         sentinels.chain(nodes).chain(proxies).filter_map(status).collect()
     }

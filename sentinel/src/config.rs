@@ -105,7 +105,7 @@ pub struct ClusterConfig {
     /// Redis databases (`SELECT`). Default: 16.
     #[serde(default = "default_databases")]
     pub databases: u32,
-    /// When writes reach the disk. Default: aof-everysec.
+    /// When writes reach the disk. Default: aof-always; the other modes can lose acknowledged writes.
     #[serde(default)]
     pub persistence: Persistence,
     /// Password of the user "default"; empty means none.
@@ -137,10 +137,21 @@ pub enum Persistence {
     /// In snapshots.
     Rdb,
     /// Within a second, and at once in the memory of a majority.
-    #[default]
     AofEverysec,
     /// On a majority before it is answered.
+    #[default]
     AofAlways,
+}
+
+impl From<Persistence> for v1::PersistenceMode {
+    fn from(mode: Persistence) -> Self {
+        match mode {
+            Persistence::None => Self::None,
+            Persistence::Rdb => Self::Rdb,
+            Persistence::AofEverysec => Self::AofEverysec,
+            Persistence::AofAlways => Self::AofAlways,
+        }
+    }
 }
 
 /// Does not print.
@@ -190,12 +201,7 @@ impl Config {
 
     /// The specification that the cluster is founded with.
     pub fn spec(&self) -> v1::ClusterSpec {
-        let persistence = match self.cluster.persistence {
-            Persistence::None => v1::PersistenceMode::None,
-            Persistence::Rdb => v1::PersistenceMode::Rdb,
-            Persistence::AofEverysec => v1::PersistenceMode::AofEverysec,
-            Persistence::AofAlways => v1::PersistenceMode::AofAlways,
-        };
+        let persistence = v1::PersistenceMode::from(self.cluster.persistence);
         v1::ClusterSpec {
             shards: self.cluster.shards,
             replicas: self.cluster.replicas,
@@ -301,7 +307,7 @@ mod tests {
     #[test]
     fn a_file_survives_a_round_trip_and_secrets_do_not_print() {
         let config = Config::from_text(Path::new("x"), &sample()).unwrap();
-        assert_eq!(config.cluster.persistence, Persistence::AofEverysec);
+        assert_eq!(config.spec().persistence(), v1::PersistenceMode::AofAlways);
         let again = Config::from_text(Path::new("x"), &config.to_toml()).unwrap();
         assert_eq!(again.to_toml(), config.to_toml());
         let printed = format!("{config:?}");

@@ -62,6 +62,9 @@ pub fn run_until(config: Config, stop: impl Future<Output = ()>) -> anyhow::Resu
     let mtls = Mtls::follow(config.internal_tls.as_ref(), Role::Sentinel)?;
     let folder = Folder::open(&config)?;
     faults::start(Some(&config.data_dir)).map_err(anyhow::Error::msg)?;
+    if let Some(risk) = crate::core::persistence::risk(config.cluster.persistence.into()) {
+        tracing::warn!("with the persistence mode that [cluster] names for a new cluster, {risk}");
+    }
     // Ahead of everything that writes: there may be no other room.
     room::remove_leftovers(&config.data_dir).context("remove what was not finished")?;
     let _room = Room::of_folder(&config.data_dir, RESERVE_BYTES).context("look for room")?;

@@ -369,7 +369,7 @@ impl Api for Service {
         }
         let known = topology.proxies.iter().any(|proxy| proxy.id == id);
         self.sentinel.step(Input::Proxy(ProxyId(id)));
-        self.sentinel.sight.certificates.note(Role::Proxy, id, request.tls);
+        self.sentinel.sight.certificates.note_proxy(id, request.tls, request.clients_expiry_s);
         self.sentinel.observer().note_proxy_rules(ProxyId(id), request.colocation_rules);
         if !request.knows_moves {
             self.sentinel.observer().note_old_proxy(ProxyId(id));

@@ -43,7 +43,7 @@ fn config() -> Config {
     let text = format!(
         "id = 1\ncluster-id = \"{}\"\nsecret = \"{}\"\ndata-dir = \"/nowhere\"\n\
          api-listen = \"127.0.0.1:0\"\npeer-listen = \"127.0.0.1:0\"\n\
-         [cluster]\nshards = 1\nreplicas = 3\n\
+         [cluster]\nshards = 1\nreplicas = 3\npersistence = \"aof-everysec\"\n\
          [[members]]\nid = 1\napi-addr = \"127.0.0.1:1\"\npeer-addr = \"127.0.0.1:2\"\n",
         "0a".repeat(16),
         "0b".repeat(32)

@@ -115,7 +115,7 @@ impl Cluster {
             let text = format!(
                 "id = {}\n{common}data-dir = {:?}\napi-listen = \"{}\"\n\
                  peer-listen = \"127.0.0.1:{}\"\n\
-                 [cluster]\nshards = {shards}\nreplicas = 3\n{members}",
+                 [cluster]\nshards = {shards}\nreplicas = 3\npersistence = \"aof-everysec\"\n{members}",
                 i + 1,
                 dir.path().join(format!("s{i}")),
                 api[i],

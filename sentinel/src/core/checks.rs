@@ -151,18 +151,8 @@ pub fn plan(view: &ClusterView, order: &SetPlanRequest) -> SetPlanReply {
     }
     let (old, new) = (spec.persistence(), order.persistence());
     if new != PersistenceMode::Unspecified && new != old {
-        let step = match new {
-            PersistenceMode::AofAlways => {
-                "writes are synced by a majority before they are answered"
-            }
-            PersistenceMode::Rdb => {
-                "a loss of power everywhere costs what came after the last checkpoint"
-            }
-            PersistenceMode::None => {
-                "a loss of power everywhere costs all data; log and checkpoints are files all the same"
-            }
-            _ => "a loss of power everywhere costs the last second",
-        };
+        let step = super::persistence::risk(new)
+            .unwrap_or("writes are synced by a majority before they are answered");
         reply.steps.push(step.to_owned());
     }
     reply

@@ -34,6 +34,7 @@ pub mod levels;
 mod memory;
 pub mod metadata;
 pub mod observer;
+pub mod persistence;
 pub mod placement;
 pub mod plans;
 pub mod policy;
