@@ -68,9 +68,10 @@ def running(program, data):
     with open(log, "wb") as out:
         process = subprocess.Popen(
             [binary, "up", "--data-dir", data, "--shards", str(SHARDS), "--no-status",
+             "--persistence", "aof-everysec",
              "--proxies", str(PROXIES), "--port", str(port), "--plain-port", str(plain_port),
              "--internal-port", str(free_range(INTERNAL_PORTS, range(20000, 32000, INTERNAL_PORTS)))],
-            stdout=out, stderr=subprocess.STDOUT)
+            env={**os.environ, "HOLDFAST_BACKUP_DIR": str(data)}, stdout=out, stderr=subprocess.STDOUT)
     try:
         deadline = time.monotonic() + START_SECONDS
         found = None

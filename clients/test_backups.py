@@ -51,6 +51,7 @@ class Small:
         self.folder, self.shards, self.store = folder, shards, store
         self.environment = {
             **os.environ,
+            "HOLDFAST_BACKUP_DIR": str(folder),
             "AWS_ENDPOINT_URL": address,
             "AWS_ACCESS_KEY_ID": "test",
             "AWS_SECRET_ACCESS_KEY": "test",

@@ -35,7 +35,8 @@ class OwnCluster(unittest.TestCase):
         cls.plain_port, log = port + 1, cls.folder / "up.log"
         up = cls.enterClassContext(subprocess.Popen(
             [cluster.binary, "up", "--data-dir", cls.folder, "--no-status", "--sentinels=1", f"--port={port}",
-             f"--plain-port={cls.plain_port}", f"--internal-port={port + 2}"],
+             f"--plain-port={cls.plain_port}", f"--internal-port={port + 2}", "--backup-dir", cls.folder,
+             "--persistence=aof-everysec"],
             stdout=cls.enterClassContext(log.open("w")), stderr=subprocess.STDOUT))
         cls.addClassCleanup(up.terminate)
         cls.uri = until(lambda: re.search(r"REDIS_URL=(\S+)\n", log.read_text()))[1]

@@ -167,6 +167,9 @@ impl ComposeCluster {
             .env("HOLDFAST_PORT_2", options.ports[1].to_string())
             // Any free ports: another cluster may have the usual ones.
             .envs((1..=SENTINELS).map(|number| (format!("HOLDFAST_DASHBOARD_PORT_{number}"), "0")))
+            // Volumes of the project, in place of the home directory.
+            .env("HOLDFAST_BACKUPS", "backups")
+            .env("HOLDFAST_BACKUP_KEYS", "backup-keys")
             .env("HOLDFAST_SHARDS", options.shards.to_string())
             .env("HOLDFAST_PERSISTENCE", &options.persistence);
         output(&mut command)

@@ -68,6 +68,8 @@ impl Cluster {
             .args(["--port", &options.port.to_string()])
             .args(["--internal-port", &options.internal_port.to_string()])
             .arg("--no-status")
+            // Not the home directory. A variable, which earlier releases ignore.
+            .env("HOLDFAST_BACKUP_DIR", folder)
             .envs(environment.iter().copied())
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)

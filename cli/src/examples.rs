@@ -5,7 +5,7 @@ use clap::{Command, CommandFactory as _};
 /// Each is shown for its verb.
 const EXAMPLES: &[&str] = &[
     "up --shards 3 --proxies 2",
-    "init --dir deployment --sentinel a --node a --node b --node c --proxy a:6379",
+    "init --dir deployment --sentinel a --node a --node b --node c --proxy a:6379 --backup-store s3://bucket/prefix",
     "node --config node-1.toml",
     "node drain db2.example --dry-run",
     "sentinel --config sentinel-1.toml",

@@ -3,13 +3,16 @@
 use crate::client::Uri;
 use crate::cluster::ClusterFile;
 use crate::deployment::authority::Authority;
-use crate::deployment::certificates::{self, CA_CERT, Files, SERVER_CERT, SERVER_KEY};
+use crate::deployment::certificates::{
+    self, CA_CERT, DASHBOARD_DIR, Files, SERVER_CERT, SERVER_KEY,
+};
 use crate::deployment::configs::{self, Deployment, NodeSite, ProxySite, SentinelSite, Site};
-use crate::deployment::files;
 use crate::deployment::hand_out::{hand_out, handed_out_secret};
+use crate::deployment::volumes::VolumeArgs;
+use crate::deployment::{files, persistence, renewal};
 use crate::output::say;
 use anyhow::{Context, bail};
-use holdfast_backup::StoreConfig;
+use holdfast_backup::{BackupError, Store, StoreConfig};
 use holdfast_platform::mtls::Mode;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -27,8 +30,6 @@ const DASHBOARD_PORT: u16 = 8443;
 const TLS_PORT: u16 = 6379;
 /// In the deployment's folder; the nodes need it.
 const BACKUP_KEY: &str = "backup.key";
-/// Likewise, for the sentinels.
-const DASHBOARD_TLS: &str = "dashboard";
 
 /// Write secrets, certificates and configuration files for several machines or containers.
 ///
@@ -72,17 +73,21 @@ pub(crate) struct InitArgs {
     /// How many logical databases.
     #[arg(long, default_value_t = 16)]
     databases: u32,
-    /// none, rdb, aof-everysec or aof-always.
-    #[arg(long, default_value = "aof-everysec",
-          value_parser = ["none", "rdb", "aof-everysec", "aof-always"])]
-    persistence: String,
-    /// Where the nodes store backups: `s3://bucket/prefix`, or `file:///folder` if they share one
-    /// [default: nowhere].
+    /// When writes reach the disk [default: aof-always].
+    #[arg(long, env = "HOLDFAST_PERSISTENCE", value_name = "MODE", value_parser = persistence::parser())]
+    persistence: Option<String>,
+    /// Where the nodes store backups: `s3://bucket/prefix`, or `file:///folder` if they share one.
+    /// A new cluster needs this or --no-backups.
     #[arg(long, value_name = "URL")]
     backup_store: Option<String>,
+    /// Make no backups: data that is deleted by mistake, or lost with all its replicas, is gone for good.
+    #[arg(long, conflicts_with = "backup_store")]
+    no_backups: bool,
     /// The password of user `default` [default: a generated one].
     #[arg(long, env = "HOLDFAST_PASSWORD", hide_env_values = true)]
     password: Option<String>,
+    #[command(flatten)]
+    volumes: VolumeArgs,
 }
 
 /// In the folder: what `init` was asked for.
@@ -95,10 +100,16 @@ pub(crate) fn run(args: &InitArgs) -> anyhow::Result<()> {
     // It is not there after an earlier run.
     let _ = std::fs::remove_file(args.dir.join(UNFINISHED));
     if let Some(folder) = &args.hand_out {
+        // The processes must start also if this fails.
+        if let Err(error) = renewal::renew_due(&args.dir, certificates::now_s()) {
+            say!("warning: certificates are not renewed: {error:#}");
+        }
         hand_out(&args.dir, folder)?;
         say!("each process's own files are in {}", folder.display());
     }
-    Ok(())
+    let written: Vec<&Path> =
+        [&args.dir].into_iter().chain(&args.hand_out).map(PathBuf::as_path).collect();
+    args.volumes.prepare(&args.dir.join(BACKUP_KEY), &written)
 }
 
 fn write(args: &InitArgs) -> anyhow::Result<()> {
@@ -127,6 +138,7 @@ fn write(args: &InitArgs) -> anyhow::Result<()> {
     }
     files::write_public(&unfinished, b"")?;
     args.certify(&tls, &deployment)?;
+    args.volumes.adopt_keys(&args.dir.join(BACKUP_KEY))?;
     files::make_backup_key(&args.dir.join(BACKUP_KEY))?;
     let written = configs::write(&args.dir, &deployment)?;
     let made_with = serde_json::to_string_pretty(&args.described())?;
@@ -145,6 +157,15 @@ fn write(args: &InitArgs) -> anyhow::Result<()> {
     let text = toml::to_string(&file).context("write the cluster file")?;
     files::write_secret(&cluster_file, text.as_bytes())?;
     say!("wrote {} configurations into {}", written.len(), args.dir.display());
+    if let Some(warning) = persistence::warning(&deployment.persistence) {
+        say!("warning: {warning}");
+    }
+    if deployment.backup.is_some() {
+        say!(
+            "keep a copy of {} away from the cluster: backups cannot be read without it",
+            args.dir.join(BACKUP_KEY).display()
+        );
+    }
     Ok(())
 }
 
@@ -161,7 +182,7 @@ impl InitArgs {
             "shards": self.shards,
             "replicas": self.replicas,
             "databases": self.databases,
-            "persistence": self.persistence,
+            "persistence": persistence::or_default(self.persistence.as_deref()),
             "backup-store": self.backup_store,
         });
         described.as_object().cloned().unwrap_or_default()
@@ -176,7 +197,10 @@ impl InitArgs {
         let mut wrong: Vec<String> = Vec::new();
         for (flag, asked) in self.described() {
             let was = before.get(&flag).unwrap_or(&serde_json::Value::Null);
-            if *was != asked {
+            // A cluster keeps its mode when the default changes.
+            let is_open =
+                flag == "persistence" && self.persistence.as_deref().is_none_or(str::is_empty);
+            if *was != asked && !is_open {
                 wrong.push(format!("--{flag} was {was}"));
             }
         }
@@ -228,15 +252,12 @@ impl InitArgs {
             shards: self.shards,
             replicas: self.replicas,
             databases: self.databases,
-            persistence: self.persistence.clone(),
+            persistence: persistence::or_default(self.persistence.as_deref()),
             config_dir: config_dir.to_owned(),
             internal_tls: Mode::Require,
-            backup: self
-                .backup_store
-                .as_ref()
-                .map(|store| StoreConfig::new(store, config_dir.join(BACKUP_KEY))),
+            backup: self.backup(config_dir)?,
             tls_dir: config_dir.join("tls"),
-            dashboard_dir: Some(config_dir.join(DASHBOARD_TLS)),
+            dashboard_dir: Some(config_dir.join(DASHBOARD_DIR)),
             sentinels: (1..)
                 .zip(&self.sentinels)
                 .map(|(number, host)| self.sentinel(number, host, &mut machines))
@@ -251,6 +272,23 @@ impl InitArgs {
                 .map(|address| proxy(address, &mut machines))
                 .collect::<Result<_, _>>()?,
         })
+    }
+
+    fn backup(&self, config_dir: &Path) -> anyhow::Result<Option<StoreConfig>> {
+        let Some(store) = &self.backup_store else {
+            anyhow::ensure!(
+                self.no_backups,
+                "say where backups go with --backup-store s3://bucket/prefix (or file:///directory, if all nodes share it), \
+                 or do without them with --no-backups"
+            );
+            return Ok(None);
+        };
+        let config = StoreConfig::new(store, config_dir.join(BACKUP_KEY));
+        // Anything but the URL may be different on the nodes' machines.
+        match Store::open(&config) {
+            Err(error @ BackupError::Url { .. }) => Err(error).context("--backup-store"),
+            _ => Ok(Some(config)),
+        }
     }
 
     fn sentinel(&self, number: usize, host: &str, machines: &mut Machines) -> SentinelSite {
@@ -280,15 +318,15 @@ impl InitArgs {
 
     /// One certificate for the proxies, and one for the dashboards: no process needs the key of another kind.
     fn certify(&self, tls: &Path, deployment: &Deployment) -> anyhow::Result<()> {
-        let folder = self.dir.join(DASHBOARD_TLS);
+        let folder = self.dir.join(DASHBOARD_DIR);
         std::fs::create_dir_all(&folder).with_context(|| format!("create {}", folder.display()))?;
         let proxies = Files { cert: tls.join(SERVER_CERT), key: tls.join(SERVER_KEY) };
         let dashboards = Files::of_dashboard(&folder);
         let of_proxies = self.names(deployment.proxies.iter().map(|proxy| &proxy.site));
         let of_sentinels = self.names(deployment.sentinels.iter().map(|sentinel| &sentinel.site));
         let subjects = [
-            ("Holdfast proxy", &of_proxies[..], &proxies),
-            ("Holdfast dashboard", &of_sentinels[..], &dashboards),
+            (certificates::PROXY_NAME, &of_proxies[..], &proxies),
+            (certificates::DASHBOARD_NAME, &of_sentinels[..], &dashboards),
         ];
         certificates::create_for(tls, subjects)
     }
@@ -362,8 +400,56 @@ mod tests {
         line.extend(["--sentinel", "s1", "--sentinel", "s2", "--sentinel", "s3"]);
         line.extend(["--node", "n1=a", "--node", "n2=b", "--node", "n3"]);
         line.extend(["--proxy", "127.0.0.1:6379", "--proxy", "db.example:6380"]);
+        line.push("--no-backups");
         line.extend(more);
         Cli::parse_from(line).init
+    }
+
+    fn persistence_in(dir: &Path) -> holdfast_sentinel::config::Persistence {
+        holdfast_sentinel::Config::from_file(&dir.join("sentinel-1.toml"))
+            .unwrap()
+            .cluster
+            .persistence
+    }
+
+    #[test]
+    fn a_new_cluster_syncs_every_write_and_an_existing_one_keeps_its_mode() {
+        use holdfast_sentinel::config::Persistence;
+        let [new, old] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        run(&args(new.path(), &[])).unwrap();
+        assert_eq!(persistence_in(new.path()), Persistence::AofAlways);
+        run(&args(old.path(), &["--persistence", "aof-everysec"])).unwrap();
+        run(&args(old.path(), &[])).unwrap();
+        assert_eq!(persistence_in(old.path()), Persistence::AofEverysec);
+    }
+
+    #[test]
+    fn only_a_new_cluster_must_decide_on_backups() {
+        let dir = tempfile::tempdir().unwrap();
+        let undecided = InitArgs { no_backups: false, ..args(dir.path(), &[]) };
+        assert!(run(&undecided).unwrap_err().to_string().contains("--no-backups"));
+        assert!(
+            run(&InitArgs { backup_store: Some("bucket".to_owned()), ..undecided.clone() })
+                .is_err()
+        );
+        assert_eq!(dir.path().read_dir().unwrap().count(), 0);
+        run(&args(dir.path(), &[])).unwrap();
+        run(&undecided).unwrap();
+    }
+
+    #[test]
+    fn the_successor_of_a_lost_cluster_has_all_its_backup_keys() {
+        let root = tempfile::tempdir().unwrap();
+        let (dir, copy) = (root.path().join("config"), root.path().join("copy.key"));
+        let args = args(&dir, &["--key-copy", copy.to_str().unwrap()]);
+        let keys = || std::fs::read_to_string(dir.join(BACKUP_KEY)).unwrap();
+        run(&args).unwrap();
+        let rotated = format!("{}\n{}", "0a".repeat(32), keys());
+        std::fs::write(dir.join(BACKUP_KEY), &rotated).unwrap();
+        run(&args).unwrap();
+        std::fs::remove_dir_all(&dir).unwrap();
+        run(&args).unwrap();
+        assert_eq!(keys(), rotated);
     }
 
     #[test]
@@ -428,7 +514,8 @@ mod tests {
     fn processes_may_share_machines() {
         let dir = tempfile::tempdir().unwrap();
         let folder = dir.path().display().to_string();
-        let mut line = vec!["init".to_owned(), "--dir".to_owned(), folder];
+        let mut line =
+            vec!["init".to_owned(), "--no-backups".to_owned(), "--dir".to_owned(), folder];
         for host in ["m1", "m2", "m3"] {
             line.extend(["--sentinel".to_owned(), host.to_owned()]);
             line.extend(["--node".to_owned(), host.to_owned()]);

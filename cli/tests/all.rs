@@ -6,6 +6,7 @@ mod cluster;
 mod clusters;
 mod content;
 mod deadly;
+mod defaults;
 mod holes;
 mod imports;
 mod internal_tls;

@@ -25,7 +25,7 @@ pub(crate) fn ports() -> u16 {
     first
 }
 
-/// A cluster with the usual persistence.
+/// A cluster that does not wait for the disk at each write.
 pub(crate) fn options(shards: u32, replicas: u32) -> ClusterOptions {
     let port = ports();
     ClusterOptions {

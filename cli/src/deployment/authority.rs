@@ -6,6 +6,7 @@ use super::files;
 use anyhow::{Context, ensure};
 use holdfast_platform::clock;
 use holdfast_platform::mtls::{Mode, MtlsConfig, Pem, Role};
+use holdfast_platform::text_file;
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose,
@@ -30,7 +31,7 @@ pub struct Authority {
 impl Authority {
     /// The holder of the command line's certificate.
     pub const OPERATOR: &str = "operator";
-    /// How long certificates last by default. An expired one is an outage, and nothing renews them unasked.
+    /// How long certificates last by default. An expired one is an outage, and only `up` renews them unasked.
     pub const DAYS: u32 = 5 * 365;
 
     /// The `[internal-tls]` of `holder`, for files that lie in `folder`.
@@ -48,7 +49,7 @@ impl Authority {
     pub(crate) fn open(folder: &Path) -> anyhow::Result<Self> {
         let path = folder.join(SIGNER);
         let context = || format!("read the authority's key {}", path.display());
-        let text = std::fs::read_to_string(&path).with_context(context)?;
+        let text = text_file::read(&path).with_context(context)?;
         let (key, certificate) =
             text.split_at(text.find("-----BEGIN CERTIFICATE").with_context(context)?);
         let key = KeyPair::from_pem(key).with_context(context)?;
@@ -61,7 +62,7 @@ impl Authority {
         let key = KeyPair::generate()?;
         let certificate = authority_params(&key).self_signed(&key)?.pem();
         let path = folder.join(TRUSTED);
-        let former = match std::fs::read_to_string(&path) {
+        let former = match text_file::read(&path) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
                 Self::open(folder).map(|former| former.certificate).unwrap_or_default()
             }
@@ -98,7 +99,7 @@ impl Authority {
     /// Whether nobody would accept what it signs: its key was put back after another one had taken its place.
     fn is_retired(&self) -> bool {
         let bare = |pem: &str| pem.split_whitespace().collect::<String>();
-        std::fs::read_to_string(self.folder.join(TRUSTED))
+        text_file::read(&self.folder.join(TRUSTED))
             .is_ok_and(|trusted| !bare(&trusted).contains(&bare(&self.certificate)))
     }
 
@@ -130,7 +131,7 @@ impl Authority {
 }
 
 /// When a certificate ends that is issued at `unix_s`. A machine that has no battery starts in 1970, and is set right later.
-fn end_of(unix_s: u64, days: u32) -> Duration {
+pub(super) fn end_of(unix_s: u64, days: u32) -> Duration {
     const YEAR_2026_S: u64 = 1_767_225_600;
     Duration::from_secs(unix_s.max(YEAR_2026_S) + u64::from(days) * 24 * 3600)
 }
@@ -163,6 +164,9 @@ fn authority_params(key: &KeyPair) -> CertificateParams {
     let name = format!("Holdfast internal authority {}", hex::encode(&key.public_key_raw()[1..9]));
     params.distinguished_name.push(DnType::CommonName, name);
     params.not_before = date_time_ymd(1970, 1, 1);
+    // The processes do not check the dates of a trusted authority, so its end stops nothing.
+    params.not_after =
+        params.not_before + end_of(clock::wall_ms() / 1000, super::certificates::AUTHORITY_DAYS);
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
     params

@@ -2,7 +2,12 @@
 //! process. `up` writes one for this machine, `init` one for several machines or containers.
 
 pub(crate) mod authority;
+pub(crate) mod backup_keys;
 pub(crate) mod certificates;
 pub(crate) mod configs;
 pub(crate) mod files;
 pub(crate) mod hand_out;
+pub(crate) mod persistence;
+pub(crate) mod renewal;
+pub(crate) mod tree;
+pub(crate) mod volumes;

@@ -2,7 +2,7 @@
 
 use crate::cluster::ClusterArgs;
 use crate::deployment::authority::{self, Authority, TRUSTED};
-use crate::deployment::files;
+use crate::deployment::{certificates, files, renewal};
 use crate::output::say;
 use anyhow::{Context, ensure};
 use std::path::{Path, PathBuf};
@@ -19,7 +19,8 @@ pub(crate) enum CertificatesCommand {
         #[command(flatten)]
         lifetime: Lifetime,
     },
-    /// Replace every key and certificate. Processes take them without a restart.
+    /// Renew every certificate, also those that proxies and dashboards show to clients if the cluster's authority
+    /// signed them. Processes take them without a restart.
     ///
     /// Example: holdfast certificates renew --days 90
     Renew(Lifetime),
@@ -35,9 +36,9 @@ pub(crate) enum CertificatesCommand {
 
 #[derive(clap::Args)]
 pub(crate) struct Lifetime {
-    /// For how many days the certificates are valid.
-    #[arg(long, default_value_t = Authority::DAYS, value_parser = clap::value_parser!(u32).range(1..=36_500))]
-    days: u32,
+    /// For how many days the certificates are valid [default: 1825; 730 for those that clients see].
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=36_500))]
+    days: Option<u32>,
 }
 
 pub(super) fn run(command: &CertificatesCommand, cluster: &ClusterArgs) -> anyhow::Result<()> {
@@ -49,7 +50,15 @@ pub(super) fn run(command: &CertificatesCommand, cluster: &ClusterArgs) -> anyho
     let written = match command {
         CertificatesCommand::Issue { names, lifetime } => issue(folder, names, lifetime)?,
         CertificatesCommand::Renew(lifetime) => {
-            issue(folder, &authority::holders(folder)?, lifetime)?
+            let mut written = issue(folder, &authority::holders(folder)?, lifetime)?;
+            let cluster_file = std::path::absolute(cluster.path())?;
+            let root = cluster_file.parent().unwrap_or(folder);
+            let days = lifetime.days.unwrap_or(certificates::SERVER_DAYS);
+            written.extend(renewal::renew_all(root, certificates::now_s(), days)?);
+            if written.iter().any(|path| path.ends_with(certificates::CA_CERT)) {
+                next = "copy each file to its process, and give every client the new ca.crt: the one that they have expires first";
+            }
+            written
         }
         CertificatesCommand::AddAuthority => {
             Authority::create(folder)?;
@@ -77,5 +86,8 @@ fn issue(folder: &Path, names: &[String], lifetime: &Lifetime) -> anyhow::Result
     ensure!(!names.is_empty(), "{} has no certificates yet: issue some", folder.display());
     names.iter().try_for_each(|name| authority::role_of(name).map(drop))?;
     let authority = Authority::open_or_create(folder)?;
-    names.iter().map(|name| authority.issue(name, lifetime.days)).collect()
+    names
+        .iter()
+        .map(|name| authority.issue(name, lifetime.days.unwrap_or(Authority::DAYS)))
+        .collect()
 }

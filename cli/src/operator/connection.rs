@@ -5,6 +5,7 @@ use crate::client::Uri;
 use crate::cluster::ClusterArgs;
 use crate::output::say;
 use anyhow::Context;
+use holdfast_platform::text_file;
 use holdfast_proto::acl::User;
 use holdfast_proto::text;
 use holdfast_proto::v1::ClusterSpec;
@@ -27,9 +28,9 @@ pub(crate) struct ConnectionArgs {
 pub(super) async fn run(args: &ConnectionArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
     let file = cluster.file()?;
     if args.ca {
-        let pem = std::fs::read_to_string(&file.ca_cert)
+        let pem = text_file::read(&file.ca_cert)
             .with_context(|| format!("read {}", file.ca_cert.display()))?;
-        say!("{}", pem.trim_end().replace("\r\n", "\n"));
+        say!("{}", pem.trim_end());
         return Ok(());
     }
     let uris = present_uris(cluster).await?;
@@ -62,7 +63,7 @@ pub(crate) async fn present_uris(cluster: &ClusterArgs) -> anyhow::Result<Vec<St
 }
 
 /// The cluster's file has the first password of the user `default`; it may have been changed since.
-fn with_present_password(uri: &str, spec: &ClusterSpec) -> anyhow::Result<String> {
+pub(crate) fn with_present_password(uri: &str, spec: &ClusterSpec) -> anyhow::Result<String> {
     let given = Uri::parse(uri)?.password.unwrap_or_default();
     let user = match spec.users.get("default") {
         Some(rules) => User::parse(rules).map_err(|_| anyhow::anyhow!("the rules of 'default'"))?,

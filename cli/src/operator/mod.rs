@@ -34,7 +34,7 @@ use crate::cluster::ClusterArgs;
 use crate::import;
 use comfy_table::Table;
 use comfy_table::presets::NOTHING;
-pub(crate) use connection::present_uris;
+pub(crate) use connection::{present_uris, with_present_password};
 pub(crate) use node::NodeCommand;
 pub(crate) use operators::create as create_operator;
 pub(crate) use parameters::present as present_spec;

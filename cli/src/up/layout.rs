@@ -3,7 +3,7 @@
 
 use super::UpArgs;
 use crate::deployment::configs::{Deployment, NodeSite, ProxySite, SentinelSite, Site};
-use crate::deployment::files;
+use crate::deployment::{files, persistence};
 use anyhow::{Context, bail};
 use holdfast_backup::{BackupError, Store, StoreConfig};
 use holdfast_sentinel::reports::percent_encode;
@@ -13,7 +13,8 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 use std::path::Path;
 
 /// In the data folder.
-const BACKUP_KEY: &str = "backup.key";
+pub(super) const BACKUP_KEY: &str = "backup.key";
+pub(super) const BACKUPS: &str = "backups";
 const FILE: &str = "cluster.json";
 
 const DEFAULT_PORT: u16 = 6379;
@@ -35,7 +36,7 @@ pub(crate) struct Layout {
     pub(crate) sentinels: Vec<SentinelPorts>,
     pub(crate) nodes: Vec<NodePorts>,
     pub(crate) proxies: Vec<ProxyPorts>,
-    /// `None`: a folder beside the data.
+    /// `None`: `backups` in the data directory, usually a link.
     #[serde(default)]
     pub(crate) backup_store: Option<String>,
 }
@@ -69,7 +70,7 @@ impl Layout {
     pub(crate) fn of(args: &UpArgs) -> anyhow::Result<Self> {
         let path = args.data_dir.join(FILE);
         let mut layout = if path.try_exists()? {
-            let text = std::fs::read_to_string(&path)
+            let text = holdfast_platform::text_file::read(&path)
                 .with_context(|| format!("read {}", path.display()))?;
             let layout: Self = serde_json::from_str(&text)
                 .with_context(|| format!("{} is not a cluster description", path.display()))?;
@@ -186,7 +187,7 @@ impl Layout {
             shards: shape.shards,
             replicas: shape.replicas,
             databases: args.databases.unwrap_or(16),
-            persistence: args.persistence.clone().unwrap_or_else(|| "aof-everysec".to_owned()),
+            persistence: persistence::or_default(args.persistence.as_deref()),
             sentinels,
             nodes,
             proxies,
@@ -212,7 +213,7 @@ impl Layout {
             wrong.push(format!("--persistence is {} in this cluster", self.persistence));
         }
         if args.password.as_ref().is_some_and(|asked| *asked != self.password) {
-            wrong.push("--password differs from this cluster's".to_owned());
+            wrong.push("--password is not this cluster's first one (leave it out; `holdfast auth rotate` changes it)".to_owned());
         }
         if args.backup_store.is_some() && args.backup_store != self.backup_store {
             wrong.push("--backup-store differs from this cluster's".to_owned());
@@ -264,7 +265,7 @@ impl Layout {
             persistence: self.persistence.clone(),
             config_dir: args.data_dir.join("conf"),
             internal_tls: args.internal_tls,
-            backup: Some(self.backup(&args.data_dir)),
+            backup: (!args.no_backups).then(|| self.backup(&args.data_dir)),
             tls_dir: args.data_dir.join("tls"),
             dashboard_dir: None,
             sentinels: self.sentinels.iter().enumerate().map(sentinel).collect(),
@@ -275,7 +276,7 @@ impl Layout {
 
     /// Where backups are stored, and the file of their keys.
     pub(crate) fn backup(&self, data_dir: &Path) -> StoreConfig {
-        let beside = || format!("file://{}", data_dir.join("backups").display());
+        let beside = || format!("file://{}", data_dir.join(BACKUPS).display());
         let store = self.backup_store.clone().unwrap_or_else(beside);
         StoreConfig::new(store, data_dir.join(BACKUP_KEY))
     }

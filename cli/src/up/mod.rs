@@ -4,7 +4,10 @@
 //! configuration files, [`supervisor`] runs the processes; this file is the life of the command, from
 //! the first check to the clean stop.
 
+mod announcement;
+mod backup_dir;
 mod layout;
+mod removed;
 mod sign_in;
 mod status_line;
 mod supervisor;
@@ -12,13 +15,11 @@ mod supervisor;
 use crate::cluster::{ClusterAccess, ClusterFile};
 use crate::deployment::authority::Authority;
 use crate::deployment::certificates::{self, CA_CERT, SERVER_CERT};
-use crate::deployment::{configs, files};
-use crate::output::say;
+use crate::deployment::{authority, configs, files, persistence, renewal};
 use anyhow::{Context, bail};
-use holdfast_platform::clock;
 use holdfast_platform::folder_lock::FolderLock;
 use holdfast_platform::mtls::Mode;
-use holdfast_proto::v1;
+use holdfast_platform::{clock, private};
 use layout::Layout;
 use rustix::fs::{FlockOperation, flock};
 use std::fs::File;
@@ -53,8 +54,8 @@ pub(crate) struct UpArgs {
     /// How many logical databases [default: 16].
     #[arg(long)]
     pub(crate) databases: Option<u32>,
-    /// none, rdb, aof-everysec or aof-always [default: aof-everysec].
-    #[arg(long)]
+    /// When writes reach the disk [default: aof-always].
+    #[arg(long, value_name = "MODE", value_parser = persistence::parser())]
     pub(crate) persistence: Option<String>,
     /// The TLS port that clients connect to [default: the one of last time, or 6379].
     #[arg(long)]
@@ -68,9 +69,16 @@ pub(crate) struct UpArgs {
     /// The password of user `default` [default: a generated one].
     #[arg(long, env = "HOLDFAST_PASSWORD", hide_env_values = true)]
     pub(crate) password: Option<String>,
-    /// Where backups go: `file:///folder` or `s3://bucket/prefix` [default: a folder beside the data].
+    /// Where backups go: `file:///folder` or `s3://bucket/prefix` [default: `backups` in --backup-dir].
     #[arg(long, value_name = "URL")]
     pub(crate) backup_store: Option<String>,
+    /// Where backups and their key are kept, so that they outlive the data directory, which has links to both
+    /// [default: below $XDG_DATA_HOME/holdfast or ~/.local/share/holdfast].
+    #[arg(long, env = "HOLDFAST_BACKUP_DIR", value_name = "DIR")]
+    pub(crate) backup_dir: Option<PathBuf>,
+    /// Make no backups until the next start.
+    #[arg(long, conflicts_with = "backup_store")]
+    pub(crate) no_backups: bool,
     /// Further names or addresses that the proxies' certificate is good for.
     #[arg(long)]
     pub(crate) certificate_name: Vec<String>,
@@ -135,11 +143,6 @@ impl UpArgs {
         if self.databases.is_some_and(|databases| !(1..=1024).contains(&databases)) {
             bail!("--databases must be 1 to 1024");
         }
-        if let Some(mode) = &self.persistence
-            && !["none", "rdb", "aof-everysec", "aof-always"].contains(&mode.as_str())
-        {
-            bail!("--persistence must be none, rdb, aof-everysec or aof-always");
-        }
         Ok(shape)
     }
 }
@@ -151,7 +154,8 @@ pub(crate) fn run(args: &UpArgs) -> anyhow::Result<()> {
     let data_dir = args.data_dir.canonicalize().context("find the data folder")?;
     // An empty one is a variable that was not set, not the wish to let everybody in.
     let password = args.password.clone().filter(|password| !password.is_empty());
-    let args = UpArgs { data_dir: data_dir.clone(), password, ..args.clone() };
+    let persistence = args.persistence.clone().filter(|mode| !mode.is_empty());
+    let args = UpArgs { data_dir: data_dir.clone(), password, persistence, ..args.clone() };
     let _lock = lock(&data_dir, Duration::from_secs(15))?;
     if let Some(original) = running_original(&data_dir) {
         bail!(
@@ -185,16 +189,14 @@ pub(crate) fn run(args: &UpArgs) -> anyhow::Result<()> {
         certificates::create(&tls, &names)?;
     }
     let logs = data_dir.join("logs");
-    std::fs::create_dir_all(&logs).with_context(|| format!("create {}", logs.display()))?;
-    let key_file = layout.backup(&data_dir).key_file;
-    if !key_file.exists() && !key_file.is_symlink() && layout::was_used(&data_dir) {
-        let key_file = key_file.display();
-        status_line::show(format_args!(
-            "{key_file} is missing; the new one cannot read earlier backups: run `holdfast backup create`. \
-             If the old one turns up, append it to this file: both are needed from now on\n"
-        ));
+    for dir in [&logs, &data_dir.join("conf")] {
+        private::create_dir(dir).with_context(|| format!("create {}", dir.display()))?;
     }
-    files::make_backup_key(&key_file)?;
+    if !args.no_backups {
+        prepare_backups(&args, &layout)?;
+    }
+    private::restrict(&data_dir.join(layout::BACKUPS));
+    renew_certificates(&data_dir, false);
     let files = configs::write(&data_dir.join("conf"), &deployment)?;
     write_cluster_file(&args, &layout, &deployment)?;
     let sockets = (!args.tcp_only).then(|| make_socket_folder(&data_dir)).transpose()?;
@@ -219,6 +221,43 @@ pub(crate) fn run(args: &UpArgs) -> anyhow::Result<()> {
     })
 }
 
+/// Makes sure that there is a key, and puts it outside the data directory, with the backups.
+fn prepare_backups(args: &UpArgs, layout: &Layout) -> anyhow::Result<()> {
+    let (data_dir, was_used) = (&args.data_dir, layout::was_used(&args.data_dir));
+    match backup_dir::link(data_dir, args.backup_dir.as_deref(), layout.backup_store.is_none()) {
+        Ok(()) => {}
+        // An existing cluster must start.
+        Err(error) if was_used => status_line::show(format_args!(
+            "holdfast: backups stay in the data directory and would be lost with it; name another place with --backup-dir ({error:#})\n"
+        )),
+        Err(error) => {
+            return Err(error).context("no place for backups: give --backup-dir or --no-backups");
+        }
+    }
+    let key_file = layout.backup(data_dir).key_file;
+    if was_used && !key_file.exists() && !key_file.is_symlink() {
+        backup_dir::warn_of_lost_key(&key_file);
+    }
+    files::make_backup_key(&key_file)
+}
+
+/// Those for clients if they are due, and with `internal` all that the processes show to each other.
+fn renew_certificates(data_dir: &Path, internal: bool) {
+    let renew = || {
+        if internal {
+            let conf = data_dir.join("conf");
+            let (_lock, signer) = (files::lock(&conf)?, Authority::open(&conf)?);
+            authority::holders(&conf)?.iter().try_for_each(|holder| signer.refresh(holder))?;
+        }
+        renewal::renew_due(data_dir, certificates::now_s())
+    };
+    if let Err(error) = renew() {
+        status_line::show(format_args!("holdfast: certificates are not renewed: {error:#}\n"));
+    }
+}
+
+/// By the wall clock, as certificates expire: it also counts the time that a laptop sleeps.
+const RENEWAL_PERIOD_S: u64 = 7 * 24 * 3600;
 const STATUS_PERIOD: Duration = Duration::from_secs(1);
 /// For the status, while a process waits to be started.
 const STATUS_PATIENCE: Duration = Duration::from_millis(200);
@@ -244,6 +283,7 @@ async fn live(
     let started = Instant::now();
     let mut next_status = Instant::now();
     let mut hint_at = Some(started + HINT_AFTER);
+    let mut renewed_s = certificates::now_s();
     let mut deaths = signal(SignalKind::child())?;
     loop {
         for process in processes.iter_mut() {
@@ -258,23 +298,33 @@ async fn live(
                 }
             }
         }
-        if !ready && access.is_serving().await {
+        if !ready
+            && access.is_serving().await
+            && let Ok(topology) = access.topology().await
+        {
             ready = true;
             let took = started.elapsed();
-            let topology = access.topology().await.unwrap_or_default();
             let token = sign_in::token(&args.data_dir, &access).await;
-            announce(args, layout, took, &topology, token.ok().as_deref());
+            announcement::announce(args, layout, took, &topology, token.ok().as_deref());
         }
         if !ready && hint_at.take_if(|at| Instant::now() >= *at).is_some() {
             let folder = args.data_dir.display();
             status.say(&format!("not serving yet; `holdfast status --cluster {folder}` says why"));
         }
-        let is_calm = ready && processes.iter().all(Process::is_running);
+        if certificates::now_s().abs_diff(renewed_s) >= RENEWAL_PERIOD_S {
+            renewed_s = certificates::now_s();
+            renew_certificates(&args.data_dir, true);
+        }
+        let is_calm = ready && processes.iter().all(|it| it.is_running() || it.is_suspended);
         if ready && Instant::now() >= next_status {
             next_status = Instant::now() + clock::until_next(STATUS_PERIOD);
             // Sentinels that do not answer must not keep anybody from being started again.
+            let look = async {
+                removed::follow(&args.data_dir, &access, processes, &status).await;
+                status.update(&access, processes).await;
+            };
             tokio::select! {
-                () = status.update(&access, processes) => {}
+                () = look => {}
                 () = tokio::time::sleep(STATUS_PATIENCE), if !is_calm => {}
                 _ = deaths.recv() => continue,
             }
@@ -395,60 +445,10 @@ fn write_cluster_file(
         dashboards: deployment.dashboards(),
         internal_tls: deployment.internal_tls(&deployment.config_dir, Authority::OPERATOR),
         ca_cert: data_dir.join("tls").join(CA_CERT),
-        backup: Some(layout.backup(data_dir)),
+        backup: deployment.backup.clone(),
     };
     let text = toml::to_string(&file).context("write the cluster file")?;
     files::write_secret(&data_dir.join(ClusterFile::NAME), text.as_bytes())
-}
-
-fn announce(
-    args: &UpArgs,
-    layout: &Layout,
-    took: Duration,
-    topology: &v1::Topology,
-    token: Option<&str>,
-) {
-    // Shards and copies may have changed since the founding.
-    let spec = topology.spec.clone().unwrap_or_default();
-    let maxmemory: u64 =
-        spec.settings.get("maxmemory").and_then(|bytes| bytes.parse().ok()).unwrap_or(0);
-    let ca = args.data_dir.join("tls").join(CA_CERT);
-    let uri = layout.uri(args.host(), 0);
-    let port = layout.proxies[0].tls;
-    say!(
-        "holdfast is up ({} shards x {} replicas on {} nodes, {} sentinels, {} proxies; {:.1} s)\n",
-        topology.shards.len(),
-        spec.replicas,
-        layout.nodes.len(),
-        layout.sentinels.len(),
-        layout.proxies.len(),
-        took.as_secs_f64(),
-    );
-    say!("  URI        {uri}");
-    for proxy in 1..layout.proxies.len() {
-        say!("             {}", layout.uri(args.host(), proxy));
-    }
-    say!("  REDIS_URL={uri}");
-    say!("  CA         {}", ca.display());
-    if let Some(plain) = layout.proxies[0].plain {
-        say!("  no TLS     port {plain}");
-    }
-    match maxmemory >> 20 {
-        0 => say!("  maxmemory  no limit"),
-        mib => say!("  maxmemory  {mib} MiB of data"),
-    }
-    let dashboard = layout::local(layout.sentinels[0].dashboard);
-    match token {
-        Some(token) => say!("  dashboard  http://{dashboard}/#{token}"),
-        None => say!("  dashboard  http://{dashboard} (holdfast operators create)"),
-    }
-    say!(
-        "  try        redis-cli --tls --cacert {} -h {} -p {port} -a {} --no-auth-warning\n",
-        ca.display(),
-        args.host(),
-        layout.password,
-    );
-    say!("Ctrl-C stops the cluster; its data stays in {}.", args.data_dir.display());
 }
 
 #[cfg(test)]

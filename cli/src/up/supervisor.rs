@@ -4,8 +4,9 @@ use super::status_line::show;
 use anyhow::Context;
 use holdfast_platform::socket::FOLDER_VARIABLE;
 use rustix::process::{Pid, Signal, kill_process};
-use std::fs::{File, OpenOptions};
+use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom};
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -33,6 +34,8 @@ pub(crate) struct Process {
     state: State,
     pause: Duration,
     pub(crate) restarts: u32,
+    /// It is not started again meanwhile.
+    pub(crate) is_suspended: bool,
 }
 
 enum State {
@@ -66,6 +69,7 @@ impl Process {
             state: State::Waiting { until: Instant::now() },
             pause: RESTART_PAUSE_MIN,
             restarts: 0,
+            is_suspended: false,
         };
         process.spawn()?;
         Ok(process)
@@ -116,8 +120,8 @@ impl Process {
             let _ = std::fs::rename(&self.log, self.log.with_extension("log.1"));
         }
         // Mostly it is there. Not the folders above it: their disk may be gone.
-        let _ = self.log.parent().map(std::fs::create_dir);
-        OpenOptions::new().create(true).append(true).open(&self.log)
+        let _ = self.log.parent().map(|logs| DirBuilder::new().mode(0o700).create(logs));
+        OpenOptions::new().create(true).append(true).mode(0o600).open(&self.log)
     }
 
     pub(crate) fn pid(&self) -> Option<u32> {
@@ -130,6 +134,14 @@ impl Process {
     /// As far as [`Self::supervise`] has noticed.
     pub(crate) fn is_running(&self) -> bool {
         matches!(self.state, State::Running { .. })
+    }
+
+    /// Whether it is down, or was only just started again.
+    pub(crate) fn has_died_lately(&self) -> bool {
+        match self.state {
+            State::Running { since, .. } => self.restarts > 0 && since.elapsed() < LIVED_LONG,
+            State::Waiting { .. } => true,
+        }
     }
 
     /// Notices a death and starts the process again once its pause is over.
@@ -146,7 +158,7 @@ impl Process {
                 let last_words = (lived < Duration::from_secs(3)).then(|| last_lines(&self.log));
                 Ok(Some(Death { name: self.name.clone(), status, last_words }))
             }
-            State::Waiting { until } if now >= *until => {
+            State::Waiting { until } if now >= *until && !self.is_suspended => {
                 self.restarts += 1;
                 // The program may not run while it is replaced; that must not end the other processes.
                 if let Err(error) = self.spawn() {
