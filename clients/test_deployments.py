@@ -1,5 +1,7 @@
 """The manifests for Kubernetes and the units for systemd, judged by the tools of those who read them."""
 
+import fcntl
+import json
 import os
 import pathlib
 import re
@@ -7,6 +9,7 @@ import shutil
 import subprocess
 import sys
 import tempfile
+import tomllib
 import unittest
 
 import cluster
@@ -20,6 +23,15 @@ def run(*line, **more):
     return done.stdout.decode()
 
 
+def compose():
+    """The command of Compose 2 or later, if there is one."""
+    for line in (["docker", "compose"], ["docker-compose"]):
+        version = shutil.which(line[0]) and subprocess.run([*line, "version", "--short"], capture_output=True).stdout
+        if version and not version.startswith(b"1."):
+            return line
+    return None
+
+
 class Kubernetes(unittest.TestCase):
     @unittest.skipUnless(shutil.which("kubectl"), "needs kubectl")
     def test_overlays_render_with_the_files_of_init(self):
@@ -28,7 +40,9 @@ class Kubernetes(unittest.TestCase):
             shutil.copytree(DEPLOY / "kubernetes", folder, ignore=shutil.ignore_patterns("config"))
             environment = {**os.environ, "HOLDFAST": str(cluster.binary)}
             for overlay, nodes in (("small", 3), ("production", 6)):
-                run(folder / "configure", overlay, "redis.example.com", env=environment)
+                configure = [folder / "configure", overlay, "redis.example.com"]
+                self.assertIn(b"--no-backups", subprocess.run(configure, env=environment, capture_output=True).stderr)
+                run(*configure, "--backup-store=s3://bucket/prefix", env=environment)
                 text = run("kubectl", "kustomize", str(folder / overlay))
                 self.assertIn(f"node-{nodes}.toml:", text)
                 for holder in (f"node-{nodes}", "sentinel-3", "proxy-1", "operator"):
@@ -76,6 +90,46 @@ class Compose(unittest.TestCase):
                 named = re.findall(r'"/config/(.*)"', (own / f"{name}.toml").read_text())
                 there = {str(file.relative_to(own)) for file in own.rglob("*") if file.is_file()}
                 self.assertEqual(there, {f"{name}.toml", *named})
+
+    @unittest.skipUnless(compose(), "needs docker compose")
+    def test_by_default_only_init_is_root_ports_are_on_loopback_and_backups_on_the_host(self):
+        environment = {name: value for name, value in os.environ.items() if not name.startswith("HOLDFAST_")}
+        line = [*compose(), "--env-file", os.devnull, "--profile", "cli", "-f", DEPLOY / "docker-compose.yml"]
+        services = json.loads(run(*line, "config", "--format", "json", env=environment))["services"]
+        mounts = [mount for service in services.values() for mount in service["volumes"]]
+        kept = [mount["type"] for mount in mounts if mount["target"] in ("/backups", "/volumes/backups", "/keys")]
+        self.assertEqual(kept, ["bind"] * 6)
+        owner = services.pop("init")["environment"]["HOLDFAST_OWNER"]
+        self.assertEqual({owner, *(service["user"] for service in services.values())}, {"65532:65532"})
+        ports = [port for service in services.values() for port in service.get("ports", [])]
+        self.assertEqual([port["host_ip"] for port in ports], ["127.0.0.1"] * 5)
+
+    @unittest.skipUnless(os.geteuid() == 0, "only root gives files away")
+    def test_init_takes_over_the_volumes_of_a_cluster_that_ran_as_root(self):
+        folder = pathlib.Path(self.enterContext(tempfile.TemporaryDirectory()))
+        for file in ("node-1/node-1/lock", "former-backups/0a/full/manifest", "backups/0b/full/manifest"):
+            (folder / "volumes" / file).parent.mkdir(parents=True)
+            (folder / "volumes" / file).write_text("kept")
+        init = [cluster.binary, "init", "--dir", folder / "config", "--hand-out", folder / "processes",
+                "--sentinel=s", "--node=n", "--replicas=1", "--proxy=p:1", "--backup-store=file:///backups"]
+        run(*init)
+        environment = {**os.environ, "HOLDFAST_OWNER": "65532:65532", "HOLDFAST_VOLUMES": str(folder / "volumes")}
+        with open(folder / "volumes/node-1/node-1/lock") as held:
+            fcntl.flock(held, fcntl.LOCK_EX)
+            self.assertIn(b"stop them first", subprocess.run(init, env=environment, capture_output=True).stderr)
+            self.assertEqual({file.stat().st_uid for file in folder.rglob("*")}, {0})
+        run(*init, env=environment)
+        others = [file for file in folder.rglob("*") if file.stat().st_uid != 65532]
+        self.assertEqual(others, [folder / "volumes"])
+        self.assertEqual((folder / "volumes/backups/0a/full/manifest").read_text(), "kept")
+
+
+class Image(unittest.TestCase):
+    def test_the_build_context_has_the_workspace_and_nothing_else(self):
+        rules = [line for line in (DEPLOY.parent / ".dockerignore").read_text().splitlines() if line[0] != "#"]
+        workspace = tomllib.loads((DEPLOY.parent / "Cargo.toml").read_text())["workspace"]
+        needed = {"Cargo.toml", "Cargo.lock", "rust-toolchain.toml", *workspace["members"], *workspace["exclude"]}
+        self.assertEqual((rules[0], {rule[1:] for rule in rules if rule[0] == "!"}), ("*", needed))
 
 
 class Systemd(unittest.TestCase):
