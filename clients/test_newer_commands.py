@@ -16,7 +16,7 @@ from test_applications import build, environment, needs_node
 def offer(edition):
     """Has clients take the cluster for this server; returns when the proxy does."""
     cluster.operator("parameters", "set", f"compatibility={edition}")
-    wanted = {"7.2": "7.2", "8": "8.", "valkey": "7.2"}[edition]
+    wanted = {"7.4": "7.4", "8": "8.", "valkey": "7.2"}[edition]
     deadline = time.monotonic() + 20
     while True:
         with cluster.client(decode_responses=True) as client:
@@ -35,7 +35,7 @@ class Redis8(unittest.TestCase):
 
     @classmethod
     def tearDownClass(cls):
-        offer("7.2")
+        offer("7.4")
 
     def setUp(self):
         self.r = cluster.client(decode_responses=True)
@@ -180,7 +180,7 @@ class Valkey(unittest.TestCase):
 
     @classmethod
     def tearDownClass(cls):
-        offer("7.2")
+        offer("7.4")
 
     def test_it_has_valkeys_commands(self):
         with cluster.client(decode_responses=True) as r:
@@ -188,8 +188,7 @@ class Valkey(unittest.TestCase):
             r.set("a", "x")
             self.assertEqual(r.execute_command("DELIFEQ", "a", "y"), 0)
             self.assertEqual(r.execute_command("DELIFEQ", "a", "x"), 1)
-            with self.assertRaisesRegex(redis.ResponseError, "unknown command"):
-                r.delex("a")
+            self.assertEqual(r.delex("a"), 0)
 
     def test_a_nested_transaction_aborts(self):
         with Holdfast().connect(0) as client:

@@ -106,7 +106,7 @@ class Commands:
         self.assertIsNone(self.r.get("only"))
         self.assertEqual(other.get("only"), "three")
         info = self.r.info()
-        self.assertTrue(info["redis_version"].startswith("7.2"))
+        self.assertTrue(info["redis_version"].startswith("7.4"))
         self.assertEqual(self.r.client_setname("tester"), True)
         self.assertEqual(self.r.client_getname(), "tester")
         self.assertGreater(len(self.r.command()), 200)
@@ -233,6 +233,20 @@ class SentinelClient(unittest.TestCase):
         self.assertEqual(sentinel.discover_master("mymaster"), (cluster.host, cluster.port))
         primary = sentinel.master_for("mymaster")
         self.assertTrue(primary.set("through-sentinel", 1))
+
+    def test_it_finds_services_by_their_names_and_reads_from_other_proxies(self):
+        from redis.sentinel import Sentinel
+
+        cluster.operator("parameters", "set", "sentinel-names=mymaster, shop")
+        tls = {"ssl": True, "password": cluster.password, **cluster.tls()}
+        sentinel = Sentinel([(cluster.host, cluster.port)], min_other_sentinels=1, sentinel_kwargs=tls, **tls)
+        deadline = time.monotonic() + 20
+        while "shop" not in sentinel.sentinels[0].sentinel_masters():
+            self.assertLess(time.monotonic(), deadline)
+            time.sleep(0.05)
+        self.assertTrue(sentinel.master_for("shop").set("through-sentinel", 2))
+        self.assertEqual(sentinel.discover_slaves("shop"), [(cluster.host, cluster.port + 1)])
+        self.assertEqual(sentinel.slave_for("shop").get("through-sentinel"), b"2")
 
 
 class Failover(unittest.TestCase):

@@ -139,11 +139,10 @@ fn command(group: &str, name: &str, entry: &Entry, all: &Group) -> Result<String
     let place = old_place(&entry.keys);
     let movable = if place.movable { " movablekeys" } else { "" };
     let mut out = format!(
-        "CommandSpec {{ name: {name:?}, index: {}, level: {}, editions: {}, arity: {}, group: Group::{}, flags: {}, \
+        "CommandSpec {{ name: {name:?}, index: {}, level: {}, arity: {}, group: Group::{}, flags: {}, \
          categories: {}, first_key: {}, last_key: {}, step: {}, plan: Plan::{}, logged: {}, ",
         entry.number.unwrap_or(u16::MAX),
         entry.level,
-        editions(entry.since.as_deref(), entry.valkey.as_deref())?,
         entry.arity,
         camel(group),
         bits("CommandFlags", "flag", &format!("{}{movable}", entry.flags)),

@@ -174,7 +174,7 @@ settings! {
         cluster("client-query-buffer-limit", Memory(MIB, BYTES_MAX), "1073741824");
     /// Which keys share a slot.
     colocation_rules: Placement = operator(placement::SETTING, Rules, "");
-    /// What clients take the cluster for.
+    /// What clients take the cluster for. A new cluster is given [`Edition::OF_NEW_CLUSTERS`].
     compatibility: Edition = operator("compatibility", Choice(Edition::NAMES), "7.2");
     /// Which commands clients are refused.
     command_profile: CommandProfile =
@@ -243,6 +243,8 @@ settings! {
     script_memory_max: usize = operator("script-memory-max", Memory(0, 128 * MIB), "0");
     /// Whether clients may run scripts.
     scripting: bool = operator("scripting", Kind::Bool, "yes");
+    /// The services that `SENTINEL MASTERS` lists; each is this cluster.
+    sentinel_names: Vec<String> = operator("sentinel-names", Kind::Names, "mymaster");
     /// Proxies that have a TLS port take no clients on their plain one.
     force_tls: bool = operator("force-tls", Kind::Bool, "no");
     /// Commands a second that each proxy takes from all its clients; 0: any number.

@@ -1,7 +1,7 @@
 //! Makes `docs/commands.md` of the table of commands, and fails while the page is stale.
 //! `HOLDFAST_WRITE_DOCS=1 cargo test -p holdfast-proto --test commands_page` writes it.
 
-use holdfast_proto::command::{self, CommandSpec, Edition};
+use holdfast_proto::command::{self, CommandSpec};
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::path::Path;
@@ -35,38 +35,35 @@ fn page() -> String {
     let mut text = String::from(
         "# Commands\n\n\
          Every command and subcommand of Redis OSS 7.2, those of later servers that there are here, and\n\
-         what becomes of them. The setting `compatibility` says which of them exist for clients\n\
-         ([configuration.md](configuration.md)). Generated from the table of commands (`proto/commands`):\n\
+         what becomes of them. They are the same whatever version the setting `compatibility` reports.\n\
+         Generated from the table of commands (`proto/commands`):\n\
          `HOLDFAST_WRITE_DOCS=1 cargo test -p holdfast-proto --test commands_page`. Reasons for the\n\
          differences are in [differences.md](differences.md).\n\n",
     );
     write_counts(&mut text, &groups);
     for (group, commands) in &groups {
-        let head = "| command | exists for | supported | |\n| --- | --- | --- | --- |";
+        let head = "| command | since | supported | |\n| --- | --- | --- | --- |";
         let _ = writeln!(text, "\n## {group}\n\n{head}");
         for spec in commands {
             let name = spec.name.to_ascii_uppercase().replace('|', " ");
             let (_, status, note) = status(spec);
-            let _ = writeln!(text, "| {name} | {} | {status} | {note} |", editions(spec));
+            let _ = writeln!(text, "| {name} | {} | {status} | {note} |", since(spec));
         }
     }
     text
 }
 
-/// How many commands work, by group: for each edition, and those of all that differ or are refused.
+/// How many commands work, by group, how many of those differ, and how many are refused.
 fn write_counts(text: &mut String, groups: &BTreeMap<&str, Vec<&CommandSpec>>) {
-    let editions = Edition::NAMES.join(" | ");
-    let _ = writeln!(text, "| group | {editions} | with a difference | refused |");
-    text.push_str("| --- | ---: | ---: | ---: | ---: | ---: | ---: |\n");
-    let mut sum = [0; 6];
+    text.push_str("| group | supported | with a difference | refused |\n");
+    text.push_str("| --- | ---: | ---: | ---: |\n");
+    let mut sum = [0; 3];
     for (group, commands) in groups {
-        let mut row = [0; 6];
+        let mut row = [0; 3];
         for spec in commands {
             let (column, ..) = status(spec);
-            for edition in Edition::ALL.into_iter().filter(|edition| spec.editions.has(*edition)) {
-                row[edition as usize] += usize::from(column != 3);
-            }
-            row[2 + column] += usize::from(column > 1);
+            row[column - 1] += 1;
+            row[0] += usize::from(column == 2);
         }
         sum.iter_mut().zip(row).for_each(|(sum, count)| *sum += count);
         let _ = writeln!(text, "| {group} | {} |", row.map(|n| n.to_string()).join(" | "));
@@ -74,12 +71,12 @@ fn write_counts(text: &mut String, groups: &BTreeMap<&str, Vec<&CommandSpec>>) {
     let _ = writeln!(text, "| **all** | {} |", sum.map(|n| n.to_string()).join(" | "));
 }
 
-fn editions(spec: &CommandSpec) -> String {
-    let has: Vec<_> = Edition::ALL.into_iter().filter(|e| spec.editions.has(*e)).collect();
-    if has.len() == Edition::ALL.len() {
-        return "all".to_owned();
+/// The version of Redis that brought it, or of Valkey if only that has it.
+fn since(spec: &CommandSpec) -> String {
+    match spec.docs.valkey_since {
+        Some(valkey) if valkey == spec.docs.since => format!("Valkey {valkey}"),
+        _ => spec.docs.since.to_owned(),
     }
-    has.into_iter().map(Edition::name).collect::<Vec<_>>().join(", ")
 }
 
 #[test]

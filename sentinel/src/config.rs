@@ -10,6 +10,7 @@ use std::path::PathBuf;
 use holdfast_platform::config_file::{self, ConfigError, ConfigFile, Hex, Wrong};
 use holdfast_platform::mtls::MtlsConfig;
 use holdfast_platform::random;
+use holdfast_proto::command::Edition;
 use holdfast_proto::{parameters, v1};
 use serde::{Deserialize, Serialize};
 
@@ -202,12 +203,16 @@ impl Config {
     /// The specification that the cluster is founded with.
     pub fn spec(&self) -> v1::ClusterSpec {
         let persistence = v1::PersistenceMode::from(self.cluster.persistence);
+        let mut settings = self.settings().unwrap_or_default();
+        // Stored, since a cluster without it goes on reporting the version that it always has.
+        let edition = Edition::OF_NEW_CLUSTERS.name().to_owned();
+        settings.entry("compatibility".to_owned()).or_insert(edition);
         v1::ClusterSpec {
             shards: self.cluster.shards,
             replicas: self.cluster.replicas,
             databases: self.cluster.databases,
             persistence: persistence.into(),
-            settings: self.settings().unwrap_or_default().into_iter().collect(),
+            settings: settings.into_iter().collect(),
             password: self.cluster.password.0.clone(),
             users: std::collections::HashMap::new(),
             // Only that of the sentinel which founds the cluster is taken.
@@ -320,6 +325,17 @@ mod tests {
         let config = Config::from_text(Path::new("x"), &with("maxmemory = \"4gb\"")).unwrap();
         assert_eq!(config.spec().settings["maxmemory"], "4294967296");
         assert!(error(&with("requirepass = \"x\"")).contains("`password`"));
+    }
+
+    #[test]
+    fn a_new_cluster_reports_redis_7_4_unless_told_otherwise() {
+        let edition = |text: &str| {
+            let spec = Config::from_text(Path::new("x"), text).unwrap().spec();
+            parameters::ClusterSettings::of(&spec).compatibility
+        };
+        assert_eq!(edition(&sample()), Edition::Redis74);
+        let chosen = format!("{}[cluster.settings]\ncompatibility = \"7.2\"\n", sample());
+        assert_eq!(edition(&chosen), Edition::Redis72);
     }
 
     #[test]

@@ -6,9 +6,8 @@ use super::spec::{Begin, CommandSpec, Find, KeySpec};
 use crate::resp::encode::{array, bulk, integer, map, null, set, simple};
 
 /// An element of `COMMAND` and `COMMAND INFO`; for an unknown name a null.
-pub fn info(out: &mut Vec<u8>, spec: Option<&CommandSpec>, edition: Edition, resp3: bool) {
+pub fn info(out: &mut Vec<u8>, spec: Option<&CommandSpec>, resp3: bool) {
     let Some(spec) = spec else { return null(out, resp3) };
-    let subcommands = spec.subcommands.iter().filter(|sub| sub.editions.has(edition));
     array(out, 10);
     text(out, spec.name);
     integer(out, i64::from(spec.arity));
@@ -24,8 +23,8 @@ pub fn info(out: &mut Vec<u8>, spec: Option<&CommandSpec>, edition: Edition, res
     if spec.subcommands.is_empty() {
         set(out, 0, resp3);
     } else {
-        array(out, subcommands.clone().count());
-        subcommands.for_each(|sub| info(out, Some(sub), edition, resp3));
+        array(out, spec.subcommands.len());
+        spec.subcommands.iter().for_each(|sub| info(out, Some(sub), resp3));
     }
 }
 
@@ -83,7 +82,6 @@ fn numbers(out: &mut Vec<u8>, kind: &str, parameters: &[(&str, i64)], resp3: boo
 /// A pair of `COMMAND DOCS`: the name and its documentation.
 pub fn docs(out: &mut Vec<u8>, spec: &CommandSpec, edition: Edition, resp3: bool) {
     text(out, spec.name);
-    let subcommands = spec.subcommands.iter().filter(|sub| sub.editions.has(edition));
     let docs = &spec.docs;
     let fields = 3
         + usize::from(docs.complexity.is_some())
@@ -118,8 +116,8 @@ pub fn docs(out: &mut Vec<u8>, spec: &CommandSpec, edition: Edition, resp3: bool
     }
     if !spec.subcommands.is_empty() {
         text(out, "subcommands");
-        map(out, subcommands.clone().count(), resp3);
-        subcommands.for_each(|sub| self::docs(out, sub, edition, resp3));
+        map(out, spec.subcommands.len(), resp3);
+        spec.subcommands.iter().for_each(|sub| self::docs(out, sub, edition, resp3));
     }
 }
 

@@ -1,12 +1,13 @@
 //! Which server a cluster looks like to its clients: the setting `compatibility`.
 //!
-//! It decides the version that clients read and which commands exist. Options that came later than the
-//! commands they belong to are always understood.
+//! It decides the version that clients read, and the reply where those servers differ. Every command and option
+//! works under each of them.
 
 /// One of the servers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Edition {
+    /// Of a cluster without the setting.
     #[default]
     Redis72,
     Redis74,
@@ -16,6 +17,8 @@ pub enum Edition {
 }
 
 impl Edition {
+    /// What is written into the settings of a new cluster, unless its configuration names another.
+    pub const OF_NEW_CLUSTERS: Self = Self::Redis74;
     pub const ALL: [Self; 4] = [Self::Redis72, Self::Redis74, Self::Redis8, Self::Valkey];
     /// The setting's values, in the order of [`Edition::ALL`].
     pub const NAMES: &[&str] = &["7.2", "7.4", "8", "valkey"];
@@ -40,7 +43,7 @@ impl Edition {
     }
 }
 
-/// A set of [`Edition`]s: those that have a command or an argument.
+/// A set of [`Edition`]s: those whose `COMMAND DOCS` name an argument.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Editions(pub u8);
 

@@ -50,28 +50,11 @@ pub fn resolve<'a>(
     name: &[u8],
     first_argument: Option<&'a [u8]>,
 ) -> Result<&'static CommandSpec, UnknownCommand<'a>> {
-    resolve_if(|_| true, name, first_argument)
-}
-
-/// As [`resolve`], among what an edition has.
-pub fn resolve_in<'a>(
-    edition: Edition,
-    name: &[u8],
-    first_argument: Option<&'a [u8]>,
-) -> Result<&'static CommandSpec, UnknownCommand<'a>> {
-    resolve_if(|spec| spec.editions.has(edition), name, first_argument)
-}
-
-fn resolve_if<'a>(
-    exists: impl Fn(&&CommandSpec) -> bool,
-    name: &[u8],
-    first_argument: Option<&'a [u8]>,
-) -> Result<&'static CommandSpec, UnknownCommand<'a>> {
-    let spec = lookup(name).filter(|spec| exists(spec)).ok_or(UnknownCommand::Command)?;
+    let spec = lookup(name).ok_or(UnknownCommand::Command)?;
     match first_argument {
-        Some(sub) if !spec.subcommands.is_empty() => lookup_sub(spec, sub)
-            .filter(|spec| exists(spec))
-            .ok_or(UnknownCommand::Subcommand(spec, sub)),
+        Some(sub) if !spec.subcommands.is_empty() => {
+            lookup_sub(spec, sub).ok_or(UnknownCommand::Subcommand(spec, sub))
+        }
         _ => Ok(spec),
     }
 }

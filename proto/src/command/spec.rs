@@ -1,7 +1,6 @@
 //! What the table says about one command.
 
 use super::docs::Docs;
-use super::edition::Editions;
 
 /// One command or subcommand.
 #[derive(Debug)]
@@ -14,8 +13,6 @@ pub struct CommandSpec {
     pub index: u16,
     /// The behaviour level from which on it exists (`engine/src/level.rs`).
     pub level: u16,
-    /// Who has it.
-    pub editions: Editions,
     /// Number of arguments with the name (and the container's name); if negative, at least so many.
     pub arity: i32,
     pub group: Group,

@@ -265,7 +265,7 @@ fn the_table_says_what_a_stock_server_says() {
     stock.ask(&["HELLO", "3"]);
     for spec in all().filter(|spec| !is_added(spec.name.as_bytes())) {
         let mut ours = Vec::new();
-        describe::info(&mut ours, Some(spec), Edition::default(), true);
+        describe::info(&mut ours, Some(spec), true);
         let Value::Array(mut theirs) = stock.ask(&["COMMAND", "INFO", spec.name]) else { panic!() };
         let wrap = |value| sorted(Value::Array(vec![value]));
         assert_eq!(wrap(parsed(ours)), wrap(theirs.remove(0)), "{}", spec.name);
@@ -342,11 +342,7 @@ fn keys_are_those_that_a_stock_server_names() {
 }
 
 #[test]
-fn an_edition_has_what_came_until_then() {
-    let has = |name: &[u8]| Edition::ALL.map(|edition| lookup(name).unwrap().editions.has(edition));
-    assert_eq!(has(b"get"), [true; 4]);
-    assert_eq!(has(b"waitaof"), [true; 4]);
-    assert_eq!(has(b"lmovem"), [false, false, true, false]);
+fn editions_are_read_by_their_names() {
     for (edition, name) in Edition::ALL.into_iter().zip(Edition::NAMES) {
         assert_eq!(Edition::read(name), Some(edition));
         assert_eq!(edition.name(), *name);
@@ -356,6 +352,6 @@ fn an_edition_has_what_came_until_then() {
 #[test]
 fn unknown_names_are_nulls() {
     let mut out = Vec::new();
-    describe::info(&mut out, None, Edition::default(), false);
+    describe::info(&mut out, None, false);
     assert_eq!(out, b"$-1\r\n");
 }

@@ -23,6 +23,8 @@ pub enum Kind {
     Choice(&'static [&'static str]),
     /// Any text.
     Text,
+    /// At least one name; blanks or commas separate them.
+    Names,
     /// Classes of keyspace events.
     Events,
     /// Groups of class, hard limit, soft limit, seconds.
@@ -52,6 +54,7 @@ impl Kind {
     pub fn check(self, value: &str, current: &str) -> Result<String, BadValue> {
         match self {
             Self::Text => Ok(value.to_owned()),
+            Self::Names => names(value),
             Self::Bool => match value.to_ascii_lowercase().as_str() {
                 word @ ("yes" | "no") => Ok(word.to_owned()),
                 _ => refuse("argument must be 'yes' or 'no'"),
@@ -141,6 +144,14 @@ fn memory_or_percent(value: &str) -> Result<String, BadValue> {
         // Also for too many bytes.
         _ => refuse("percentage argument must be less or equal to 100"),
     }
+}
+
+fn names(value: &str) -> Result<String, BadValue> {
+    let mut names: Vec<&str> = value.split(|c: char| c == ',' || c.is_whitespace()).collect();
+    names.retain(|name| !name.is_empty());
+    names.sort_unstable();
+    names.dedup();
+    if names.is_empty() { refuse("at least one name is needed") } else { Ok(names.join(" ")) }
 }
 
 fn percentiles(value: &str) -> Result<String, BadValue> {

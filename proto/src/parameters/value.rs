@@ -40,6 +40,12 @@ macro_rules! numbers {
 }
 numbers!(f64 i64 u64 u32 usize);
 
+impl Value for String {
+    fn read(text: &str) -> Option<Self> {
+        Some(text.to_owned())
+    }
+}
+
 impl Value for bool {
     fn read(text: &str) -> Option<Self> {
         matches!(text, "yes" | "no").then_some(text == "yes")

@@ -53,7 +53,7 @@ use crate::core::allowance::{STEPS_PER_DROPPED_REPLY, STEPS_PER_REPLY_BYTE};
 use crate::core::index::ClientIndex;
 use crate::core::{WorkerCore, respond, stats};
 use bytes::BytesMut;
-use holdfast_proto::command::{self, CommandSpec, Edition, Plan, UnknownCommand, flag};
+use holdfast_proto::command::{self, CommandSpec, Plan, UnknownCommand, flag};
 use holdfast_proto::resp::{RawRequest, encode};
 use local::{Handler, LocalCommand, SENTINEL, debug_object, handler_of, may_debug};
 use pubsub::confinement_error;
@@ -100,14 +100,13 @@ impl WorkerCore {
             return self.clients.park(index, request, Stall::Reply(reply));
         }
         let Some(client) = self.clients.get_mut(index) else { return };
-        let resolved = match Self::resolve(self.settings.compatibility, &request) {
-            Err(_) if client.account.is_internal() => Self::resolve(Edition::Valkey, &request),
-            resolved => resolved,
-        };
-        let resolved = match resolved {
+        let resolved = match Self::resolve(&request) {
             Ok(resolved) => resolved,
             Err(_) if client.authenticated && is_sentinel(&request) => {
                 return self.run_local(index, stats::NO_COMMAND, &request, SENTINEL);
+            }
+            Err(_) if is_sentinel(&request) => {
+                return self.reject(index, stats::NO_COMMAND, respond::NOAUTH);
             }
             Err(_) if is_http(&request) => return self.cut_off(index),
             Err((command, text)) => return self.reject(index, command, &text),
@@ -231,10 +230,10 @@ impl WorkerCore {
     }
 
     /// Finds the command in the table and checks the number of arguments.
-    fn resolve(edition: Edition, request: &RawRequest) -> Result<Resolved, (u16, String)> {
+    fn resolve(request: &RawRequest) -> Result<Resolved, (u16, String)> {
         let name = request.arg(0);
         let subcommand = (request.len() > 1).then(|| request.arg(1));
-        let spec = match command::resolve_in(edition, name, subcommand) {
+        let spec = match command::resolve(name, subcommand) {
             Ok(spec) => spec,
             Err(UnknownCommand::Command) => {
                 let text = command::unknown_command_error(name, request.iter().skip(1));

@@ -311,7 +311,7 @@ impl WorkerCore {
         let (mut db, mut parted) = (client.db, false);
         for queued in &queue {
             let Queued::Shard(request) = queued else { continue };
-            let Ok(resolved) = Self::resolve(self.settings.compatibility, request) else {
+            let Ok(resolved) = Self::resolve(request) else {
                 continue;
             };
             match resolved.handler {

@@ -752,7 +752,7 @@ fn no_touch_goes_with_every_command_of_its_client() {
 }
 
 #[test]
-fn the_edition_decides_which_commands_exist() {
+fn every_command_exists_whatever_version_is_reported() {
     let mut world = World::new(1);
     let client = world.client();
     let mut version = 1;
@@ -763,14 +763,24 @@ fn the_edition_decides_which_commands_exist() {
         changed.spec.as_mut().unwrap().settings.extend(settings(&[("compatibility", edition)]));
         let now = world.now();
         world.core.topology(Arc::new(changed), now);
-        ask(&mut world, client, "LMOVEM a b LEFT\nCOMMAND LIST FILTERBY PATTERN lmovem\nHELLO")
+        ask(
+            &mut world,
+            client,
+            "HEXPIRE\nDELIFEQ\nLMOVEM\nCOMMAND LIST FILTERBY PATTERN lmovem\nHELLO",
+        )
     };
-    let older = told("7.2");
-    assert!(older.starts_with("-ERR unknown command 'LMOVEM'"), "{older}");
-    assert!(older.contains("\r\n*0\r\n") && older.contains("\r\n7.2.4\r\n"), "{older}");
-    let newer = told("8");
-    assert!(newer.starts_with("-ERR wrong number of arguments for 'lmovem'"), "{newer}");
-    assert!(newer.contains("\r\n*1\r\n$6\r\nlmovem\r\n"), "{newer}");
-    assert!(newer.contains("\r\nredis\r\n") && newer.contains("\r\n8."), "{newer}");
+    for (edition, version) in
+        [("7.2", "7.2.4"), ("7.4", "7.4.0"), ("8", "8.4.0"), ("valkey", "9.0.0")]
+    {
+        let told = told(edition);
+        for name in ["hexpire", "delifeq", "lmovem"] {
+            assert!(
+                told.contains(&format!("-ERR wrong number of arguments for '{name}'")),
+                "{told}"
+            );
+        }
+        assert!(told.contains("\r\n*1\r\n$6\r\nlmovem\r\n"), "{told}");
+        assert!(told.contains(&format!("\r\n{version}\r\n")), "{told}");
+    }
     assert!(told("valkey").contains("\r\nvalkey\r\n"));
 }

@@ -12,6 +12,7 @@ mod pubsub;
 mod random;
 mod scatter;
 mod script;
+mod sentinel;
 mod settings;
 mod snapshot_read;
 mod tracking;

@@ -49,7 +49,7 @@ pub(super) fn acl(
         },
         b"deluser" => delete_users(core, index, request, out),
         b"dryrun" => dry_run(core, request, out),
-        b"cat" => categories(core, request, out),
+        b"cat" => categories(request, out),
         b"genpass" => generate(core, request, out),
         b"log" => log(core, index, request, out),
         b"load" | b"save" => encode::error(out, NO_FILE),
@@ -197,7 +197,7 @@ fn dry_run(core: &mut WorkerCore, request: &RawRequest, out: &mut BytesMut) {
 }
 
 /// ACL CAT [category]
-fn categories(core: &WorkerCore, request: &RawRequest, out: &mut BytesMut) {
+fn categories(request: &RawRequest, out: &mut BytesMut) {
     if request.len() == 2 {
         encode::array(out, AclCategories::NAMES.len());
         for (_, name) in AclCategories::NAMES {
@@ -211,10 +211,8 @@ fn categories(core: &WorkerCore, request: &RawRequest, out: &mut BytesMut) {
         let name = text::of(request.arg(2));
         return encode::error(out, &format!("ERR Unknown category '{name}'"));
     };
-    let names: Vec<&str> = acl::commands()
-        .filter(|spec| spec.categories.has(bit) && spec.editions.has(core.settings.compatibility))
-        .map(|spec| spec.name)
-        .collect();
+    let names: Vec<&str> =
+        acl::commands().filter(|spec| spec.categories.has(bit)).map(|spec| spec.name).collect();
     encode::array(out, names.len());
     for name in names {
         encode::bulk(out, name.as_bytes());

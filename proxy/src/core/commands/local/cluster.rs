@@ -1,6 +1,5 @@
-//! CLUSTER and SENTINEL: whoever asks where the data is, is told the proxy's own address, for every
-//! slot and as the primary of every name. So cluster-aware and sentinel-aware clients work against
-//! the one address, unmodified.
+//! CLUSTER: whoever asks where the data is, is told the proxy's own address, for every slot. So
+//! cluster-aware clients work against the one address, unmodified.
 
 use super::connection::{help, unknown_subcommand};
 use crate::core::WorkerCore;
@@ -9,11 +8,7 @@ use bytes::BytesMut;
 use holdfast_proto::command;
 use holdfast_proto::resp::{RawRequest, encode};
 use holdfast_proto::slot::SLOT_COUNT;
-use holdfast_proto::text;
 use std::fmt::Write;
-
-/// The name under which Sentinel clients know the cluster if they ask for all.
-const MASTER_NAME: &str = "mymaster";
 
 pub(super) fn cluster(
     core: &mut WorkerCore,
@@ -116,14 +111,18 @@ fn info(core: &WorkerCore) -> String {
 
 impl WorkerCore {
     /// The port where a client finds what it speaks: TLS, or not.
-    fn announced_port(&self, index: ClientIndex) -> u16 {
+    pub(super) fn announced_port(&self, index: ClientIndex) -> u16 {
         let config = &self.config;
-        let port = self.clients.get(index).map_or(0, |client| client.local_addr.port());
-        if config.tls_port != 0 && port == config.plain_port {
+        if config.tls_port != 0 && !self.speaks_tls(index) {
             config.announce_plain_port
         } else {
             config.announce_port
         }
+    }
+
+    pub(super) fn speaks_tls(&self, index: ClientIndex) -> bool {
+        let port = self.clients.get(index).map_or(0, |client| client.local_addr.port());
+        self.config.tls_port != 0 && port != self.config.plain_port
     }
 
     /// 40 hexadecimal digits, as a cluster client expects; the same from every proxy, because
@@ -135,79 +134,6 @@ impl WorkerCore {
         }
         id.push_str("00000000");
         id
-    }
-}
-
-/// The questions of Sentinel clients; the command is not part of a server's table.
-pub(crate) fn sentinel(
-    core: &mut WorkerCore,
-    index: ClientIndex,
-    request: &RawRequest,
-    out: &mut BytesMut,
-) {
-    if request.len() < 2 {
-        return encode::error(out, "ERR wrong number of arguments for 'sentinel' command");
-    }
-    match request.arg(1).to_ascii_lowercase().as_slice() {
-        b"get-master-addr-by-name" => {
-            encode::array(out, 2);
-            encode::bulk(out, core.config.announce_host.as_bytes());
-            encode::bulk(out, core.announced_port(index).to_string().as_bytes());
-        }
-        b"masters" => {
-            encode::array(out, 1);
-            master(core, index, MASTER_NAME.as_bytes(), out);
-        }
-        b"master" if request.len() == 3 => master(core, index, request.arg(2), out),
-        b"replicas" | b"slaves" | b"sentinels" => encode::array(out, 0),
-        b"myid" => encode::bulk(out, core.cluster_node_id().as_bytes()),
-        b"ckquorum" => encode::simple(
-            out,
-            "OK 1 usable Sentinels. Quorum and failover authorization can be reached",
-        ),
-        b"is-master-down-by-addr" => {
-            encode::array(out, 3);
-            encode::integer(out, 0);
-            encode::bulk(out, b"*");
-            encode::integer(out, 0);
-        }
-        b"flushconfig" | b"reset" => encode::ok(out),
-        b"failover" => encode::error(
-            out,
-            "ERR use `holdfast failover`: shards fail over one by one, unseen by clients",
-        ),
-        other => {
-            let sub = text::quoted(other);
-            let text = format!("ERR unknown subcommand '{sub}'. Try SENTINEL HELP.");
-            encode::error(out, &text);
-        }
-    }
-}
-
-fn master(core: &WorkerCore, index: ClientIndex, name: &[u8], out: &mut BytesMut) {
-    let resp3 = core.clients.get(index).is_some_and(|client| client.resp3);
-    let port = core.announced_port(index).to_string();
-    let id = core.cluster_node_id();
-    let fields: [(&str, &[u8]); 14] = [
-        ("name", name),
-        ("ip", core.config.announce_host.as_bytes()),
-        ("port", port.as_bytes()),
-        ("runid", id.as_bytes()),
-        ("flags", b"master"),
-        ("link-pending-commands", b"0"),
-        ("link-refcount", b"1"),
-        ("last-ping-sent", b"0"),
-        ("last-ok-ping-reply", b"0"),
-        ("role-reported", b"master"),
-        ("config-epoch", b"0"),
-        ("num-slaves", b"0"),
-        ("num-other-sentinels", b"0"),
-        ("quorum", b"1"),
-    ];
-    encode::map(out, fields.len(), resp3);
-    for (key, value) in fields {
-        encode::bulk(out, key.as_bytes());
-        encode::bulk(out, value);
     }
 }
 

@@ -18,28 +18,27 @@ pub(super) fn command(
     out: &mut BytesMut,
 ) {
     let resp3 = core.clients.get(index).is_some_and(|client| client.resp3);
-    let edition = core.settings.compatibility;
     if request.len() == 1 {
-        return info_of_all(edition, resp3, out);
+        return info_of_all(resp3, out);
     }
     match request.arg(1).to_ascii_lowercase().as_slice() {
-        b"count" => encode::integer(out, all(edition).count() as i64),
+        b"count" => encode::integer(out, table::all().len() as i64),
         b"info" | b"docs" if request.len() - 2 > NAMES_MAX => {
             encode::error(out, "ERR more names than there are commands")
         }
-        b"info" if request.len() == 2 => info_of_all(edition, resp3, out),
+        b"info" if request.len() == 2 => info_of_all(resp3, out),
         b"info" => {
             let mut text = Vec::new();
             encode::array(&mut text, request.len() - 2);
             for name in request.iter().skip(2) {
-                describe::info(&mut text, find(edition, name), edition, resp3);
+                describe::info(&mut text, find(name), resp3);
             }
             out.extend_from_slice(&text);
         }
-        b"docs" => docs(request, edition, resp3, out),
+        b"docs" => docs(request, core.settings.compatibility, resp3, out),
         b"list" => {
             let search = glob::Search::of_names();
-            list(request, edition, &search, out);
+            list(request, &search, out);
             core.local_work += 10_000 + search.extra_steps();
         }
         b"getkeys" => get_keys(request, false, resp3, out),
@@ -53,33 +52,27 @@ pub(super) fn command(
 const NAMES_MAX: usize = 1024;
 
 /// A command or, as `container|subcommand`, a subcommand.
-fn find(edition: Edition, name: &[u8]) -> Option<&'static CommandSpec> {
-    let spec = match name.iter().position(|&c| c == b'|') {
+fn find(name: &[u8]) -> Option<&'static CommandSpec> {
+    match name.iter().position(|&c| c == b'|') {
         None => table::lookup(name),
         Some(bar) => table::lookup_sub(table::lookup(&name[..bar])?, &name[bar + 1..]),
-    };
-    spec.filter(|spec| spec.editions.has(edition))
+    }
 }
 
-/// Every command that the edition has.
-fn all(edition: Edition) -> impl Iterator<Item = &'static CommandSpec> {
-    table::all().filter(move |spec| spec.editions.has(edition))
-}
-
-fn info_of_all(edition: Edition, resp3: bool, out: &mut BytesMut) {
+fn info_of_all(resp3: bool, out: &mut BytesMut) {
     let mut text = Vec::new();
-    encode::array(&mut text, all(edition).count());
-    for spec in all(edition) {
-        describe::info(&mut text, Some(spec), edition, resp3);
+    encode::array(&mut text, table::all().len());
+    for spec in table::all() {
+        describe::info(&mut text, Some(spec), resp3);
     }
     out.extend_from_slice(&text);
 }
 
 fn docs(request: &RawRequest, edition: Edition, resp3: bool, out: &mut BytesMut) {
     let specs: Vec<&'static CommandSpec> = if request.len() == 2 {
-        all(edition).collect()
+        table::all().collect()
     } else {
-        request.iter().skip(2).filter_map(|name| find(edition, name)).collect()
+        request.iter().skip(2).filter_map(|name| find(name)).collect()
     };
     let mut text = Vec::new();
     encode::map(&mut text, specs.len(), resp3);
@@ -90,9 +83,9 @@ fn docs(request: &RawRequest, edition: Edition, resp3: bool, out: &mut BytesMut)
 }
 
 /// COMMAND LIST [FILTERBY (MODULE name | ACLCAT category | PATTERN pattern)]
-fn list(request: &RawRequest, edition: Edition, search: &glob::Search, out: &mut BytesMut) {
+fn list(request: &RawRequest, search: &glob::Search, out: &mut BytesMut) {
     let names: Vec<&str> = if request.len() == 2 {
-        every_command(edition).map(|spec| spec.name).collect()
+        every_command().map(|spec| spec.name).collect()
     } else if request.len() == 5 && is_word(request.arg(2), "filterby") {
         let value = request.arg(4);
         match request.arg(3).to_ascii_lowercase().as_slice() {
@@ -101,14 +94,14 @@ fn list(request: &RawRequest, edition: Edition, search: &glob::Search, out: &mut
                 let mut category = b"@".to_vec();
                 category.extend_from_slice(value);
                 let bit = AclCategories::bit(&category);
-                every_command(edition)
+                every_command()
                     .filter(|spec| bit.is_some_and(|bit| spec.categories.has(bit)))
                     .map(|spec| spec.name)
                     .collect()
             }
             b"pattern" => {
                 let pattern = value.to_ascii_lowercase();
-                every_command(edition)
+                every_command()
                     .map(|spec| spec.name)
                     .filter(|name| search.matches(&pattern, name.as_bytes()))
                     .collect()
@@ -127,9 +120,8 @@ fn list(request: &RawRequest, edition: Edition, search: &glob::Search, out: &mut
     }
 }
 
-fn every_command(edition: Edition) -> impl Iterator<Item = &'static CommandSpec> {
-    let every = all(edition).flat_map(|spec| std::iter::once(spec).chain(spec.subcommands));
-    every.filter(move |spec| spec.editions.has(edition))
+fn every_command() -> impl Iterator<Item = &'static CommandSpec> {
+    table::all().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands))
 }
 
 fn get_keys(request: &RawRequest, with_flags: bool, resp3: bool, out: &mut BytesMut) {

@@ -8,6 +8,7 @@ mod config;
 mod connection;
 mod info;
 mod latency;
+mod sentinel;
 mod server;
 mod slot_stats;
 
@@ -152,7 +153,7 @@ pub(crate) fn run_of(name: &[u8]) -> Option<LocalCommand> {
 pub(crate) use latency::LatencyMonitor;
 
 /// SENTINEL is not in the table of a server; clients that look for their primary send it.
-pub(crate) const SENTINEL: LocalCommand = cluster::sentinel;
+pub(crate) const SENTINEL: LocalCommand = sentinel::sentinel;
 /// Answers OK.
 pub(crate) const ACCEPT: LocalCommand = server::accept;
 
