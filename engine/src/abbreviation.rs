@@ -1,4 +1,4 @@
-//! How the records that delete keys and fields name those with long names, from level 18 on.
+//! How the records that delete keys and fields name those with long names.
 //!
 //! A name may be as long as a value. If its expiry wrote it to the log again, a disk that has just room for the data could be
 //! left without room for the checkpoint that frees the log, and then nothing would ever make room.
@@ -11,15 +11,13 @@ use crate::hash;
 use crate::table::{Keyed, Table};
 use std::borrow::Cow;
 
-/// The first behaviour level with abbreviations.
-const LEVEL: u16 = 18;
 /// Of an abbreviation, and of the shortest name that has one.
 const LEN: usize = 1024;
 const PREFIX_LEN: usize = LEN - 16;
 
-/// What a record of this level or a later one says for `name`.
-pub(crate) fn abbreviate(level: u16, seed: u64, name: &[u8]) -> Cow<'_, [u8]> {
-    if level < LEVEL || name.len() < LEN {
+/// What a record  says for `name`.
+pub(crate) fn abbreviate(seed: u64, name: &[u8]) -> Cow<'_, [u8]> {
+    if name.len() < LEN {
         return Cow::Borrowed(name);
     }
     let [len, hash] = [name.len() as u64, hash::hash(seed, name)].map(u64::to_le_bytes);
@@ -35,9 +33,9 @@ pub(crate) struct Abbreviation<'a> {
 }
 
 impl<'a> Abbreviation<'a> {
-    /// `None`: it is the name itself. So are longer ones, in a record that was made just before the level rose.
-    pub(crate) fn parse(level: u16, seed: u64, logged: &'a [u8]) -> Option<Self> {
-        if level < LEVEL || logged.len() != LEN {
+    /// `None`: it is the name itself.
+    pub(crate) fn parse(seed: u64, logged: &'a [u8]) -> Option<Self> {
+        if logged.len() != LEN {
             return None;
         }
         let (rest, hash) = logged.split_last_chunk()?;

@@ -55,9 +55,7 @@ impl Engine {
         let mut digest = Digest::new();
         if from == AuditPosition::default() {
             self.digest_rest(&mut digest);
-            if self.space.level >= 10 {
-                digest.number(self.space.growth.taken);
-            }
+            digest.number(self.space.growth.taken);
         }
         let mut left = budget;
         let AuditPosition { db, slot, mut cursor } = from;
@@ -152,7 +150,6 @@ mod tests {
     #[test]
     fn replicas_that_would_refuse_different_writes_differ() {
         let mut engine = Engine::new(EngineConfig::default());
-        engine.space.level = crate::LEVEL;
         let before = parts(&engine);
         engine.space.growth.taken += 1;
         assert_ne!(parts(&engine), before);

@@ -13,9 +13,6 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// Below this level a swap or flush copies the names of all keys that it concerns twice, which nothing counts.
-const REPLACED_LEVEL: u16 = 31;
-
 /// A database, and the name of a key in it. Names are shared: those that are waited for may take as much as the data,
 /// and one record can change them all.
 pub(crate) type WaitedKey = (u16, Arc<[u8]>);
@@ -140,7 +137,7 @@ pub(crate) struct Waiters {
     ready: VecDeque<WaitedKey>,
     /// The same, to be looked up.
     is_ready: BTreeSet<WaitedKey>,
-    /// Databases that the current record has swapped or flushed, from [`REPLACED_LEVEL`] on.
+    /// Databases that the current record has swapped or flushed.
     replaced: BTreeSet<u16>,
     resumed: Option<u64>,
     /// Those that the current record runs again because their time has come, in the order in which they blocked.
@@ -286,18 +283,6 @@ impl Waiters {
         }
     }
 
-    /// Has a waiter looked at again, as if its first key had changed; those before it are asked first.
-    pub(crate) fn look_again(&mut self, order: u64) {
-        self.set_look_again(order, None);
-        let place = self
-            .waiters
-            .get(&order)
-            .and_then(|waiter| waiter.request.keys.first().map(|key| (waiter.db, key.clone())));
-        if let Some((db, key)) = place {
-            self.key_changed(db, &key);
-        }
-    }
-
     /// Some waiters whose time to be looked at has come, in the slot of this one.
     pub(crate) fn to_look_again(&self, with: WaiterName, now_ms: u64) -> Vec<u64> {
         const TOGETHER_MAX: usize = 64;
@@ -312,7 +297,7 @@ impl Waiters {
         self.deadlines.iter().take(TOGETHER_MAX).map(|(_, order)| *order).filter(is_due).collect()
     }
 
-    /// From level 22 on: has these looked at again, and no others of their keys. Those can be thousands.
+    /// Has these looked at again, and no others of their keys. Those can be thousands.
     pub(crate) fn look_again_at(&mut self, orders: BTreeSet<u64>) {
         orders.iter().for_each(|order| self.set_look_again(*order, None));
         self.looking.extend(orders);
@@ -364,19 +349,15 @@ impl Waiters {
     }
 
     /// As [`Waiters::key_removed`] for every key of a database.
-    pub(crate) fn database_flushed(&mut self, db: u16, level: u16) {
-        if level < REPLACED_LEVEL {
-            self.keys_changed(|of, of_key| of == db && of_key.group_readers > 0);
-        } else if !self.is_empty() {
+    pub(crate) fn database_flushed(&mut self, db: u16) {
+        if !self.is_empty() {
             self.replaced.insert(db);
         }
     }
 
     /// Every key of two databases that somebody waits for is looked at again: SWAPDB.
-    pub(crate) fn databases_changed(&mut self, dbs: [u16; 2], level: u16) {
-        if level < REPLACED_LEVEL {
-            self.keys_changed(|db, _| dbs.contains(&db));
-        } else if !self.is_empty() {
+    pub(crate) fn databases_changed(&mut self, dbs: [u16; 2]) {
+        if !self.is_empty() {
             self.replaced.extend(dbs);
         }
     }
@@ -401,17 +382,6 @@ impl Waiters {
             of_key.group_readers > 0 || kind_of(&place.1).is_some_and(is_wanted)
         });
         found.map(|(place, _)| place.clone())
-    }
-
-    fn keys_changed(&mut self, has_changed: impl Fn(u16, &OfKey) -> bool) {
-        for (place, of_key) in &mut self.by_key {
-            if has_changed(place.0, of_key)
-                && !std::mem::replace(&mut of_key.is_ready, true)
-                && self.is_ready.insert(place.clone())
-            {
-                self.ready.push_back(place.clone());
-            }
-        }
     }
 
     pub(crate) fn ready_count(&self) -> usize {

@@ -15,6 +15,8 @@ pub struct EngineConfig {
     pub script_budget: u64,
     /// When the packed encodings give way to the big ones, and what scripts may hold, until a record or a checkpoint says otherwise.
     pub limits: EngineLimits,
+    /// The highest behaviour level of a checkpoint that is loaded. The simulation plays builds that know another.
+    pub level_max: u16,
 }
 
 /// Thresholds between the packed and the big encodings, named after Redis's options, and the memory of scripts. These can see
@@ -40,13 +42,12 @@ pub struct EngineLimits {
     pub script_memory_max: usize,
 }
 
-/// The most that a script may ever hold, and what it may below [`SCRIPT_MEMORY_LEVEL`].
+/// The most that a script may ever hold.
 pub(crate) const SCRIPT_MEMORY_MAX: usize = 128 << 20;
 /// A library may hold half of it while it is loaded.
 const SCRIPT_MEMORY_MIN: usize = 8 << 20;
 /// A script takes up to five times its bound for a moment, and `maxmemory` leaves two fifths of a node for everything else.
 const SCRIPT_PART_OF_NODE: u64 = 16;
-const SCRIPT_MEMORY_LEVEL: u16 = 28;
 
 /// About five seconds of a core of today (1e8 instructions per second), like the five seconds after
 /// which Redis calls itself busy.
@@ -106,12 +107,6 @@ impl EngineLimits {
         };
         // As the log will have them.
         Self::from_bytes(&limits.to_bytes()).expect("they were just written")
-    }
-
-    /// What of them holds at a behaviour level.
-    pub fn at_level(self, level: u16) -> Self {
-        let is_known = level >= SCRIPT_MEMORY_LEVEL;
-        if is_known { self } else { Self { script_memory_max: SCRIPT_MEMORY_MAX, ..self } }
     }
 
     /// As records, checkpoints and digests have them. The memory of scripts is left out unless it is lower than it ever was.
@@ -183,6 +178,7 @@ impl Default for EngineConfig {
             databases: 16,
             hash_seed: 0x9e37_79b9_7f4a_7c15,
             script_budget: SCRIPT_BUDGET_DEFAULT,
+            level_max: crate::LEVEL,
             limits: EngineLimits::REDIS,
         }
     }

@@ -304,8 +304,7 @@ fn a_copy_of_a_stream_counts_its_groups() {
     let copy = holdfast_proto::command::lookup(b"copy").unwrap();
     assert!(command::cost::of(&mut keys, copy, &[b"copy", b"s", b"t"]) > 2_000);
     let value = keys.peek_live(b"s").unwrap().value().to_value();
-    let counted = |level| crate::growth::of_copy((&value).into(), level, &EngineLimits::REDIS);
-    assert!(counted(4) < 5_000 && counted(5) > 5_000);
+    assert!(crate::growth::of_copy((&value).into(), &EngineLimits::REDIS) > 5_000);
 }
 
 #[test]
@@ -318,8 +317,7 @@ fn long_elements_and_odd_commands_cost_scripts_more() {
         client.run(&command.replace("{}", &long));
     }
     let clock = Clock { now_ms: client.time_ms, applied_ms: 0, apply: true, script: true };
-    let mut cost = |level, command: &str| {
-        client.engine.space.level = level;
+    let mut cost = |command: &str| {
         let args: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
         let spec = holdfast_proto::command::lookup(args[0]).unwrap();
         command::cost::of(&mut client.engine.space.keys(0, clock), spec, &args)
@@ -327,10 +325,10 @@ fn long_elements_and_odd_commands_cost_scripts_more() {
     for command in
         ["SINTERCARD 1 set", "ZUNIONSTORE z 1 zset", "SORT list", "COPY hash h", "PFSELFTEST"]
     {
-        assert!(cost(4, command) < 100 && cost(5, command) > 200_000, "{command}");
+        assert!(cost(command) > 200_000, "{command}");
     }
     for command in ["SUNION short", "LTRIM list 0 9"] {
-        assert_eq!(cost(4, command), cost(5, command), "{command}");
+        assert!(cost(command) < 100, "{command}");
     }
 }
 

@@ -141,7 +141,7 @@ impl Engine {
     ) {
         hash::enter(self.cfg.hash_seed);
         self.time_ms = batch.time_ms;
-        self.space.enter_level(batch.level);
+        self.space.level = batch.level;
         (self.space.growth.limit, self.space.growth.overdraft) = (batch.grow_to, 0);
         // What the last read asked for is nothing to records.
         self.space.for_valkey = false;
@@ -161,7 +161,7 @@ impl Engine {
                 resp3: header.flags & flags::RESP3 != 0,
                 in_exec: false,
                 out_of_memory: header.flags & flags::OUT_OF_MEMORY != 0
-                    || !self.space.growth.take_record(body.len(), self.space.level),
+                    || !self.space.growth.take_record(body.len()),
                 no_replicas: header.flags & flags::NO_REPLICAS != 0,
                 seed: batch.seed,
                 index,
@@ -191,7 +191,7 @@ impl Engine {
         out: &mut Outcomes,
     ) {
         self.time_ms = batch.time_ms;
-        self.space.enter_level(batch.level);
+        self.space.level = batch.level;
         if header.worker != WorkerId::SHARD
             && self.admit(header, out)
             // With the whole entry, a record may be refused that was not even tried: it waits for an earlier one.

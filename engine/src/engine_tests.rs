@@ -27,7 +27,6 @@ mod waiters;
 /// Proxy workers and their engine under test.
 struct Client {
     engine: Engine,
-    level: u16,
     time_ms: u64,
     grow_to: u64,
     worker: u64,
@@ -41,7 +40,6 @@ type Answer = (u64, AnswerStatus, String);
 impl Client {
     fn new() -> Self {
         Self {
-            level: crate::LEVEL,
             grow_to: u64::MAX,
             engine: Engine::new(EngineConfig::default()),
             time_ms: 1_000_000,
@@ -71,7 +69,7 @@ impl Client {
         self.out.clear();
         self.time_ms += 1;
         let batch = BatchHeader {
-            level: self.level,
+            level: crate::LEVEL,
             count: 1,
             time_ms: self.time_ms,
             seed: self.time_ms,
@@ -337,10 +335,8 @@ fn exec_runs_all_or_nothing() {
 
 #[test]
 fn a_transaction_of_an_import_is_executed_only_at_its_mark() {
-    for (level, key, count) in
-        [(30, "holdfast:import:1", 3), (31, "holdfast:import:1", 1), (31, "k", 3)]
-    {
-        let mut client = Client { level, ..Client::new() };
+    for (key, count) in [("holdfast:import:1", 1), ("k", 3)] {
+        let mut client = Client::new();
         let commands = [&format!("SET {key} 5 IFEQ 5"), "INCR n", &format!("SET {key} 9")];
         client.run(&format!("SET {key} 5"));
         client.exec(&[], &commands);
@@ -401,20 +397,6 @@ fn no_busy_key_keeps_others_from_their_transactions() {
     assert_eq!(client.exec(&[busy], &["EXISTS none"])[0].2, "*-1\r\n");
     client.run(&format!("SET {other} 1"));
     assert_eq!(client.exec(&[watch], &["EXISTS none"])[0].2, "*-1\r\n");
-}
-
-#[test]
-fn a_watch_sees_changes_under_another_level() {
-    for levels in [[29, 30, 30], [29, 29, 30], [30, 29, 30], [30, 29, 29], [30, 30, 29]] {
-        let mut client = Client::new();
-        client.level = levels[0];
-        client.run("SET k 1");
-        let watch = client.watch("k");
-        client.level = levels[1];
-        client.run("SET k 2");
-        client.level = levels[2];
-        assert_eq!(client.exec(&[watch], &["EXISTS none"])[0].2, "*-1\r\n", "{levels:?}");
-    }
 }
 
 #[test]

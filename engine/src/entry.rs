@@ -344,13 +344,6 @@ impl Entry {
         allocated(self.layout().size())
     }
 
-    /// The same while every entry had [`Lengths`]: what `MEMORY USAGE` says at that level.
-    pub(crate) fn own_memory_at_level_1(&self) -> usize {
-        let fields =
-            self.header().shape.lengths_offset() + size_of::<Lengths>() + self.kind().payload_len();
-        allocated(fields + self.key().len() + self.embedded_len())
-    }
-
     /// What was last accounted for the value's own allocations; 0 for values without.
     pub(crate) fn accounted(&self) -> usize {
         if self.is_accounted() { self.lengths().value as usize * ACCOUNT_UNIT } else { 0 }
@@ -613,6 +606,6 @@ mod tests {
     #[test]
     fn a_common_entry_costs_sixteen_bytes_beside_its_content() {
         let entry = Entry::new_string(&[b'k'; 16], &[b'v'; 64], None);
-        assert_eq!((entry.own_memory(), entry.own_memory_at_level_1()), (96, 112));
+        assert_eq!(entry.own_memory(), 96);
     }
 }

@@ -224,7 +224,7 @@ fn long_fields_of_long_keys_expire_in_any_encoding() {
 }
 
 #[test]
-fn a_long_name_from_before_the_level_rose_is_understood() {
+fn a_long_name_that_is_not_abbreviated_is_understood() {
     let (mut client, name) = (Client::new(), "k".repeat(5000));
     client.run(&format!("SET {name} v"));
     client.own(RecordOp::Evict, 0, &encode(&name));

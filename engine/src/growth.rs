@@ -82,14 +82,12 @@ impl Growth {
     /// As [`Self::take`], for the body of a record. A short one may overdraw, so that the rest of a burst is put off and not refused:
     /// much of it may only overwrite, or find keys evicted.
     #[inline]
-    pub(crate) fn take_record(&mut self, bytes: usize, level: u16) -> bool {
+    pub(crate) fn take_record(&mut self, bytes: usize) -> bool {
         if self.take(bytes) {
             return true;
         }
-        let overdraws = level >= overhead::LEVEL
-            && bytes <= SHORT_RECORD_MAX
-            && self.limit != NO_GROWTH
-            && !self.is_overdrawn();
+        let overdraws =
+            bytes <= SHORT_RECORD_MAX && self.limit != NO_GROWTH && !self.is_overdrawn();
         self.taken += if overdraws { bytes as u64 } else { 0 };
         overdraws
     }
@@ -102,9 +100,9 @@ impl Growth {
 
     /// The command has ended.
     #[inline]
-    pub(crate) fn settle(&mut self, level: u16) {
+    pub(crate) fn settle(&mut self) {
         let owed = std::mem::take(&mut self.owed) as u64;
-        if owed > 0 && level >= overhead::LEVEL {
+        if owed > 0 {
             self.taken = self.taken.saturating_add(owed);
             self.of_overhead = self.of_overhead.wrapping_add(owed);
         }
@@ -118,20 +116,16 @@ impl Growth {
 
     /// How much [`overhead`] a command or transaction may be expected to have.
     #[inline]
-    pub(crate) fn room_for_overhead(&self, level: u16) -> usize {
+    pub(crate) fn room_for_overhead(&self) -> usize {
         // Without growth each command is refused by itself, and some are not.
-        if level < overhead::LEVEL || self.limit == NO_GROWTH {
-            usize::MAX
-        } else {
-            self.tolerance(level)
-        }
+        if self.limit == NO_GROWTH { usize::MAX } else { self.tolerance() }
     }
 
     /// A script or a transaction begins to write; false: it could not go on.
-    pub(crate) fn allow_overdraft(&mut self, level: u16) -> bool {
-        let is_allowed = level >= 10 && self.limit != NO_GROWTH;
+    pub(crate) fn allow_overdraft(&mut self) -> bool {
+        let is_allowed = self.limit != NO_GROWTH;
         self.overdraft = if is_allowed { OVERDRAFT } else { 0 };
-        is_allowed || level < 10
+        is_allowed
     }
 
     #[inline]
@@ -150,9 +144,8 @@ impl Growth {
     }
 
     /// How much [`Self::tolerate`] would take.
-    pub(crate) fn tolerance(&self, level: u16) -> usize {
+    pub(crate) fn tolerance(&self) -> usize {
         match self.limit {
-            _ if level < 10 => usize::MAX,
             0 => usize::MAX,
             NO_GROWTH => 0,
             limit => limit.saturating_add(OVERDRAFT).saturating_sub(self.taken) as usize,
@@ -160,31 +153,28 @@ impl Growth {
     }
 
     /// As [`Self::add`], for a command that is executed while memory is short.
-    pub(crate) fn tolerate(&mut self, bytes: usize, level: u16) -> Result<(), CommandError> {
-        if bytes > self.tolerance(level) {
+    pub(crate) fn tolerate(&mut self, bytes: usize) -> Result<(), CommandError> {
+        if bytes > self.tolerance() {
             return Err(CommandError::Text(OUT_OF_MEMORY));
         }
-        if level >= 10 {
-            self.taken = self.taken.saturating_add(bytes as u64);
-        }
+        self.taken = self.taken.saturating_add(bytes as u64);
         Ok(())
     }
 }
 
 /// What a copy of a value of any type counts.
-pub(crate) fn of_copy(value: ValueRef<'_>, level: u16, limits: &EngineLimits) -> usize {
+pub(crate) fn of_copy(value: ValueRef<'_>, limits: &EngineLimits) -> usize {
     let beside = match value {
         // A replica that has restarted keeps it as a number.
-        ValueRef::Str(text) if level >= 10 && text.len() <= NUMBER_LEN_MAX => return 0,
-        ValueRef::Stream(stream) if level >= 22 => {
-            let nodes = if level >= 23 { stream.log.nodes().len() } else { 0 };
+        ValueRef::Str(text) if text.len() <= NUMBER_LEN_MAX => return 0,
+        ValueRef::Stream(stream) => {
+            let nodes = stream.log.nodes().len();
             let producers = stream.producers().map_or(0, Producers::len);
             beside_entries(stream) + producers * PRODUCER + nodes * STREAM_NODE
         }
-        ValueRef::Stream(stream) if level >= 5 => beside_entries(stream),
         _ => 0,
     };
-    stored_len(value, level, limits) + beside
+    stored_len(value, limits) + beside
 }
 
 /// Counts a collection that a command has made, and is about to store under `key`.
@@ -198,9 +188,8 @@ pub(crate) fn add_value(
     if keys.space().growth.limit == 0 {
         return Ok(());
     }
-    let level = keys.level();
     let freed = freed_by_storing(keys, key, limits);
-    keys.space().growth.add(stored_len(value.into(), level, limits).saturating_sub(freed))
+    keys.space().growth.add(stored_len(value.into(), limits).saturating_sub(freed))
 }
 
 /// [`add_value`] refuses a collection whose [`content_len`] is more than this. It need not be made then.
@@ -212,11 +201,10 @@ pub(crate) fn room_for_value(keys: &mut Keys<'_>, key: &[u8], limits: &EngineLim
 }
 
 fn freed_by_storing(keys: &mut Keys<'_>, key: &[u8], limits: &EngineLimits) -> usize {
-    let level = keys.level();
-    let former = if level >= 10 { keys.peek_live(key).map(|entry| entry.value()) } else { None };
+    let former = keys.peek_live(key).map(|entry| entry.value());
     // Replicas keep strings in different ways.
     let former = former.filter(|former| former.aggregate_len().is_some());
-    former.map_or(0, |former| stored_len(former, level, limits))
+    former.map_or(0, |former| stored_len(former, limits))
 }
 
 /// What a write may hold for a moment beside the data, by content. It is refused before it takes more, even if what it would
@@ -231,10 +219,7 @@ impl Scratch {
 
     pub(crate) fn of_write(keys: &mut Keys<'_>) -> Self {
         const ALWAYS_BYTES: usize = 16 << 20;
-        match keys.level() {
-            ..23 => Self::ANY,
-            level => Self(keys.space().growth.tolerance(level).max(ALWAYS_BYTES)),
-        }
+        Self(keys.space().growth.tolerance().max(ALWAYS_BYTES))
     }
 
     pub(crate) fn of_bytes(bytes: usize) -> Self {
@@ -243,17 +228,7 @@ impl Scratch {
 
     /// For any other command. If all replicas execute it, such as a read in a script that writes, it must not go by what this one has left.
     pub(crate) fn of_command(keys: &mut Keys<'_>) -> Self {
-        match keys.level() {
-            _ if !keys.clock().apply => keys.space().read_scratch,
-            ..24 => Self::ANY,
-            _ => Self::of_write(keys),
-        }
-    }
-
-    /// The same for scans, random picks, and what is put in order for a script.
-    pub(crate) fn of_picks(keys: &mut Keys<'_>) -> Self {
-        let is_free = keys.clock().apply && keys.level() < 27;
-        if is_free { Self::ANY } else { Self::of_command(keys) }
+        if keys.clock().apply { Self::of_write(keys) } else { keys.space().read_scratch }
     }
 
     /// How many elements a scan may gather, and put into its reply.
@@ -288,17 +263,11 @@ impl Scratch {
 
 /// The [`Scratch`] of random picks: for a large part all elements are copied, and distinct ones are held twice.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct PickScratch {
-    many: Scratch,
-    /// For the bytes of few, from level 28 on.
-    few: Scratch,
-}
+pub(crate) struct PickScratch(Scratch);
 
 impl PickScratch {
     pub(crate) fn of(keys: &mut Keys<'_>) -> Self {
-        let many = Scratch::of_picks(keys);
-        let is_free = keys.clock().apply && keys.level() < 28;
-        Self { many, few: if is_free { Scratch::ANY } else { many } }
+        Self(Scratch::of_command(keys))
     }
 
     /// Before so many are picked of `len` elements.
@@ -309,39 +278,37 @@ impl PickScratch {
         elements: impl Iterator<Item = Item<'a>>,
     ) -> Result<(), CommandError> {
         if count > (len / 3).max(16) {
-            return self.many.bear(elements);
+            return self.0.bear(elements);
         }
-        self.many.bear_bytes(usize::from(are_distinct) * count * 2 * Scratch::ELEMENT_BYTES)?;
-        if count * 3 > len { self.few.bear(elements) } else { Ok(()) }
+        self.0.bear_bytes(usize::from(are_distinct) * count * 2 * Scratch::ELEMENT_BYTES)?;
+        if count * 3 > len { self.0.bear(elements) } else { Ok(()) }
     }
 
     /// Once distinct picks of so many bytes are drawn.
     pub(crate) fn bear_drawn(self, bytes: usize) -> Result<(), CommandError> {
-        self.few.bear_bytes(2 * bytes)
+        self.0.bear_bytes(2 * bytes)
     }
 }
 
 /// See [`Growth::tolerate`].
 pub(crate) fn tolerate(keys: &mut Keys<'_>, bytes: usize) -> Result<(), CommandError> {
-    let level = keys.level();
-    keys.space().growth.tolerate(bytes, level)
+    keys.space().growth.tolerate(bytes)
 }
 
 /// The same for so many elements, which may have their collection stored in a way that takes much more.
 pub(crate) fn tolerate_elements(keys: &mut Keys<'_>, count: usize) -> Result<(), CommandError> {
-    if keys.level() < 19 { Ok(()) } else { tolerate(keys, count * ELEMENT) }
+    tolerate(keys, count * ELEMENT)
 }
 
 /// The same for a key that is about to get a deadline. Short keys take two thirds more with their first one.
 pub(crate) fn tolerate_deadline(keys: &mut Keys<'_>, is_first: bool) -> Result<(), CommandError> {
-    let counts = is_first && keys.level() >= 26;
-    if counts { tolerate(keys, DEADLINE) } else { Ok(()) }
+    if is_first { tolerate(keys, DEADLINE) } else { Ok(()) }
 }
 
 /// What a key counts if it leaves for the table of another slot or database. Its place may stay empty: a crowd of keys that goes
 /// through one table after the other leaves each with five times the room that it needs.
-pub(crate) fn of_leaving(keys: &Keys<'_>, leaves: bool) -> usize {
-    if leaves && keys.level() >= 26 { 2 * ELEMENT } else { 0 }
+pub(crate) fn of_leaving(leaves: bool) -> usize {
+    if leaves { 2 * ELEMENT } else { 0 }
 }
 
 /// What a group grows by when it sees this consumer.
@@ -362,9 +329,8 @@ pub(crate) fn beside_entries(stream: &Stream) -> usize {
     groups.chain(producers).sum()
 }
 
-fn stored_len(value: ValueRef<'_>, level: u16, limits: &EngineLimits) -> usize {
-    content_len(value)
-        + if level >= overhead::LEVEL { overhead::of_value(value, limits) } else { 0 }
+fn stored_len(value: ValueRef<'_>, limits: &EngineLimits) -> usize {
+    content_len(value) + overhead::of_value(value, limits)
 }
 
 /// About the bytes of a value, as they follow from its content alone.

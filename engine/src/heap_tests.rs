@@ -370,11 +370,8 @@ fn nested_functions_do_not_multiply_what_compiling_takes() {
     assert_eq!(client.run(&format!("FUNCTION LOAD {library}")), "$1\r\na\r\n");
     assert!(client.run(&format!("EVAL {} 0", code(300))).contains("too much for its length"));
 
-    // Whether a replica has compiled it before the level rose makes no difference.
-    let mut client = Client { level: 28, ..Client::new() };
+    // Whether a replica remembers the refusal makes no difference.
     let eval = format!("EVAL {} 0", code(10));
-    assert_eq!(client.run(&eval), "$-1\r\n");
-    client.level = 29;
     let refusal = client.run(&eval);
     client.restart();
     assert!(

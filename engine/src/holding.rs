@@ -23,7 +23,7 @@ const OPERANDS_MIN: usize = 32 << 20;
 pub struct ReplyBounds {
     /// Of one read.
     read: usize,
-    /// Of one record, or of one waiter. Below level 25 waiters share that of the record that serves them.
+    /// Of one record, or of one waiter.
     record: usize,
     /// Of all records since the outcomes were cleared.
     entry: usize,

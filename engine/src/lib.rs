@@ -62,7 +62,7 @@ pub use growth::NO_GROWTH;
 pub use holdfast_proto::parameters::EvictPolicy;
 pub use holding::ReplyBounds;
 pub use keyspace::DueFields;
-pub use level::LEVEL;
+pub use level::{LEVEL, LEVEL_MIN};
 pub use lookahead::{Coming, Lookahead, Records};
 pub use migration::{Gate, MoveError};
 pub use outcome::{Completion, Outcomes};

@@ -1,4 +1,4 @@
-//! What a write takes beyond the texts that it brings: from level 20 on that counts as [`growth`](crate::growth) too.
+//! What a write takes beyond the texts that it brings:  that counts as [`growth`](crate::growth) too.
 //!
 //! `SADD key x` makes a table of 25 KB of 500 packed numbers. How a value is stored is each replica's own affair, so this goes
 //! by content alone: what could be packed before a command, and cannot after it, counts as if it had been converted.
@@ -16,9 +16,6 @@ use crate::value::zset::ZSet;
 use crate::value::{PACKED_MAX, ValueRef};
 use holdfast_proto::command::{CommandSpec, Group, flag};
 use std::collections::BTreeMap;
-
-/// The first level that counts it.
-pub(crate) const LEVEL: u16 = 20;
 
 /// What a key with a string takes.
 pub(crate) const KEY: usize = 48;

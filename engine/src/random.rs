@@ -6,8 +6,6 @@ use crate::hash::mix;
 #[derive(Clone, Debug)]
 pub(crate) struct Rng {
     state: u64,
-    /// See [`crate::table::random_point`].
-    pub(crate) avoids_gaps: bool,
 }
 
 impl Rng {
@@ -15,12 +13,7 @@ impl Rng {
     pub(crate) fn new(seed: u64, index: u32, position: u32) -> Self {
         let place = u64::from(index) << 32 | u64::from(position);
         let state = mix(seed ^ 0xa076_1d64_78bd_642f, place ^ 0xe703_7ed1_a0b4_28db) ^ seed;
-        Self { state, avoids_gaps: true }
-    }
-
-    /// For a command of the log.
-    pub(crate) fn at_level(self, level: u16) -> Self {
-        Self { avoids_gaps: level >= 10, ..self }
+        Self { state }
     }
 
     pub(crate) fn next(&mut self) -> u64 {

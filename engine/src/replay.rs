@@ -2,7 +2,7 @@
 
 use crate::checkpoint::CheckpointStep;
 use crate::overdue::Overdue;
-use crate::{Engine, EngineConfig, LEVEL, MoveError, Outcomes, ReplyBounds};
+use crate::{Engine, EngineConfig, LEVEL, LEVEL_MIN, MoveError, Outcomes, ReplyBounds};
 use holdfast_proto::frame::{
     BATCH_HEADER_LEN, BatchHeader, RECORD_HEADER_LEN, RecordHeader, SetAside, sets_aside,
 };
@@ -22,8 +22,8 @@ const SLICE_BYTES: usize = 1024 * 1024;
 /// Why an entry cannot be applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReplayError {
-    #[error("log entry {index} has behaviour level {level}, this build knows {LEVEL}")]
-    Newer { index: u64, level: u16 },
+    #[error("log entry {index} has {}", holdfast_proto::level::describe_unknown(*level))]
+    Level { index: u64, level: u16 },
     #[error("log entry {index} is not understood")]
     Unreadable { index: u64 },
     /// The logs of two shards, each cut at one moment, may both have a slot, or neither.
@@ -125,8 +125,8 @@ impl Replay {
         mut stop: impl FnMut(u64, &Record<'_>) -> bool,
     ) -> Result<bool, ReplayError> {
         let (batch, records) = records(index, entry)?;
-        if batch.level > LEVEL {
-            return Err(ReplayError::Newer { index, level: batch.level });
+        if !(LEVEL_MIN..=LEVEL).contains(&batch.level) {
+            return Err(ReplayError::Level { index, level: batch.level });
         }
         if let Some(SetAside { index: first, record: SetAside::REST }) = SetAside::of_entry(entry)
             && let Some(at) = self.rests.iter().position(|known| *known == first)
@@ -357,9 +357,13 @@ mod tests {
         for len in 0..whole.len() {
             assert_eq!(replay.apply(2, &whole[..len], go_on), unreadable, "{len}");
         }
-        let mut newer = whole;
-        newer[2..4].copy_from_slice(&(LEVEL + 1).to_le_bytes());
-        let error = ReplayError::Newer { index: 2, level: LEVEL + 1 };
-        assert_eq!(replay.apply(2, &newer, go_on), Err(error));
+        for level in [LEVEL_MIN - 1, LEVEL + 1] {
+            let mut unknown = whole.clone();
+            unknown[2..4].copy_from_slice(&level.to_le_bytes());
+            assert_eq!(
+                replay.apply(2, &unknown, go_on),
+                Err(ReplayError::Level { index: 2, level })
+            );
+        }
     }
 }

@@ -34,11 +34,11 @@ fn a_table_that_has_shrunk_is_not_packed_by_a_restart() {
     }
 }
 
-/// The numbers are those of a build of level 27. A script may store them, so they depend on how tables and leaves grow.
+/// The numbers are those of the release ea595525. A script may store them, so they depend on how tables and leaves grow.
 #[test]
-fn scripts_are_told_the_same_sizes_as_by_earlier_builds() {
+fn scripts_are_told_the_same_sizes_as_by_the_release() {
     for (len, sizes) in [(200, [10716, 25820, 14268]), (400, [26204, 51612, 33228])] {
-        let mut client = Client { level: 27, ..Client::new() };
+        let mut client = Client::new();
         for at in 0..len {
             client.run(&format!("SADD s m{at}"));
             client.run(&format!("HSET h m{at} {}", "v".repeat(70)));

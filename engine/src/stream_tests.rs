@@ -377,22 +377,6 @@ fn entries_are_claimed_in_long_nodes_too() {
     assert_eq!(claimed_ids(&mut client), "1-13-1");
 }
 
-#[test]
-fn scripts_of_earlier_levels_see_the_memory_that_they_saw() {
-    let mut client = Client { level: 21, ..Client::new() };
-    client.run("XADD s 1-1 f v");
-    for group in ["g", "h", "i"] {
-        client.run(&format!("XGROUP CREATE s {group} 0"));
-        client.run(&format!("XREADGROUP GROUP {group} c STREAMS s >"));
-    }
-    client.run("XNACK s g FAIL IDS 1 1-1");
-    client.run("XADD s IDMP p i * f v");
-    client.run("XTRIM s MAXLEN 0");
-    let script = "EVAL return\tredis.call('MEMORY','USAGE','s') 1 s";
-    // As a build of that level has answered.
-    assert_eq!(client.run(script), ":4044\r\n");
-}
-
 /// With the name compared for each id this is 6 TB of work, and does not end.
 #[test]
 fn xackdel_looks_for_its_group_once() {

@@ -745,7 +745,7 @@ pub(crate) fn random_point(rng: &mut Rng, len: usize, is_used: impl Fn(u64, u8) 
     let bits = bits_for(len);
     loop {
         let point = rng.next();
-        if len <= CROSSED_MAX || !rng.avoids_gaps || is_used(point & !(u64::MAX >> bits), bits) {
+        if len <= CROSSED_MAX || is_used(point & !(u64::MAX >> bits), bits) {
             return point;
         }
     }

@@ -97,22 +97,20 @@ fn few_waiters_run_their_commands_again_in_one_entry() {
 
 #[test]
 fn nor_do_all_of_one_key() {
-    for (level, expected) in [(21, [150, 0, 0]), (22, [64, 64, 22])] {
-        let mut client = Client { level, ..Client::new() };
-        for _ in 0..200 {
-            client.run("XADD s * f v");
-        }
-        client.run("XGROUP CREATE s g 0");
-        client.run("XREADGROUP GROUP g c STREAMS s >");
-        let first = client.next;
-        for _ in 0..150 {
-            client.all("XREADGROUP GROUP g d BLOCK 0 MAXSIZE 1 CLAIM 5000 STREAMS s >");
-        }
-        client.time_ms += 6000;
-        let served = [0, 64, 128].map(|nth| client.unblock(first + nth, UnblockReason::Timeout));
-        assert_eq!(served.each_ref().map(Vec::len), expected);
-        assert!(served.concat().iter().map(|answer| answer.0).eq(first..first + 150));
+    let mut client = Client::new();
+    for _ in 0..200 {
+        client.run("XADD s * f v");
     }
+    client.run("XGROUP CREATE s g 0");
+    client.run("XREADGROUP GROUP g c STREAMS s >");
+    let first = client.next;
+    for _ in 0..150 {
+        client.all("XREADGROUP GROUP g d BLOCK 0 MAXSIZE 1 CLAIM 5000 STREAMS s >");
+    }
+    client.time_ms += 6000;
+    let served = [0, 64, 128].map(|nth| client.unblock(first + nth, UnblockReason::Timeout));
+    assert_eq!(served.each_ref().map(Vec::len), [64, 64, 22]);
+    assert!(served.concat().iter().map(|answer| answer.0).eq(first..first + 150));
 }
 
 #[test]
@@ -133,28 +131,26 @@ fn and_only_one_if_its_stream_has_a_long_node() {
 
 #[test]
 fn the_waiters_of_one_record_claim_only_so_much() {
-    for (level, expected) in [(22, [3, 0]), (23, [2, 1])] {
-        let mut client = Client { level, ..Client::new() };
-        for _ in 0..10_000 {
-            client.run("XADD s * f v");
-        }
-        for group in 0..3 {
-            client.run(&format!("XGROUP CREATE s {group} 0"));
-            client.run(&format!("XREADGROUP GROUP {group} c STREAMS s >"));
-        }
-        let first = client.next;
-        for group in 0..3 {
-            client.all(&format!("XREADGROUP GROUP {group} d BLOCK 0 CLAIM 5000 STREAMS s >"));
-        }
-        let served = [0, 2].map(|nth| {
-            client.time_ms += 6000;
-            client.unblock(first + nth, UnblockReason::Timeout).len()
-        });
-        assert_eq!(served, expected);
-        client.time_ms += 6000;
-        let own = client.all("XREADGROUP GROUP 0 e CLAIM 5000 STREAMS s >");
-        assert!(own[0].2.contains("*10000\r\n"), "a command that has not waited gets all");
+    let mut client = Client::new();
+    for _ in 0..10_000 {
+        client.run("XADD s * f v");
     }
+    for group in 0..3 {
+        client.run(&format!("XGROUP CREATE s {group} 0"));
+        client.run(&format!("XREADGROUP GROUP {group} c STREAMS s >"));
+    }
+    let first = client.next;
+    for group in 0..3 {
+        client.all(&format!("XREADGROUP GROUP {group} d BLOCK 0 CLAIM 5000 STREAMS s >"));
+    }
+    let served = [0, 2].map(|nth| {
+        client.time_ms += 6000;
+        client.unblock(first + nth, UnblockReason::Timeout).len()
+    });
+    assert_eq!(served, [2, 1]);
+    client.time_ms += 6000;
+    let own = client.all("XREADGROUP GROUP 0 e CLAIM 5000 STREAMS s >");
+    assert!(own[0].2.contains("*10000\r\n"), "a command that has not waited gets all");
 }
 
 #[test]
@@ -453,17 +449,6 @@ fn a_wait_that_is_resumed_has_no_others_run_again() {
         assert_eq!(client.send(client.header(RecordOp::Command, seq), &encode(wait)), blocked(seq));
     }
     assert_eq!(client.engine.stats().commands - before, 50);
-}
-
-#[test]
-fn any_number_of_waiters_get_about_as_much_as_one_reply_may_have() {
-    let mut client = Client { level: 24, ..Client::new() };
-    for _ in 0..70 {
-        client.all("XREAD BLOCK 0 STREAMS s $");
-    }
-    let answers = client.all(&format!("XADD s * f {}", "x".repeat(8 << 20)));
-    let refused = answers.iter().filter(|(.., text)| text.contains(crate::reply::TOO_LONG)).count();
-    assert_eq!((answers.len(), refused), (71, 5));
 }
 
 /// Does what a primary does for waiters whose time has come, until none is left; the answers of each entry.

@@ -217,8 +217,6 @@ impl Host {
         // The executors say what they do not understand.
         let _ = self.settings.take(&topology.spec.clone().unwrap_or_default());
         let limits = EngineLimits::of_settings(&self.settings, topology.smallest_copy_holder());
-        // Not by a shard's level: one that nobody has written to is at the first.
-        let limits = limits.at_level(u16::try_from(topology.level).unwrap_or(u16::MAX));
         let mut newest = lock(&self.node.limits);
         if limits == newest.clone().unwrap_or_default() {
             return;

@@ -157,6 +157,11 @@ impl Node {
         let secret = config.load_secret()?;
         let mtls = Mtls::follow(config.internal_tls.as_ref(), Role::Node)?;
         let data = Arc::new(DataDir::open(&config.data_dir)?);
+        if let Some(known) = topology_cache::load(&data.topology_file(), &config.cluster_id.0) {
+            known
+                .check_level()
+                .map_err(|why| anyhow::anyhow!("data-dir {}: {why}", data.path.display()))?;
+        }
         faults::start(Some(&config.data_dir)).map_err(anyhow::Error::msg)?;
         // Ahead of everything that writes: there may be no other room.
         room::remove_leftovers(&config.data_dir).context("remove what was not finished")?;

@@ -368,11 +368,7 @@ struct Deadly {
 }
 
 /// The settings of a shard's engine; the same on all its replicas and for good.
-pub(crate) fn engine_config(
-    cluster_id: &[u8; 16],
-    shard: ShardId,
-    spec: &v1::ClusterSpec,
-) -> EngineConfig {
+pub(crate) fn engine_config(cluster_id: &[u8; 16], spec: &v1::ClusterSpec) -> EngineConfig {
     // Without a seed, which only clusters of tests are, by something that clients can know.
     let seed = match spec.hash_seed {
         0 => cluster_id.iter().fold(0, |acc: u64, byte| acc.rotate_left(8) ^ u64::from(*byte)),
@@ -381,14 +377,14 @@ pub(crate) fn engine_config(
     let databases = u16::try_from(spec.databases).unwrap_or(u16::MAX);
     EngineConfig {
         databases: if databases == 0 { 16 } else { databases },
-        hash_seed: seed.wrapping_add(u64::from(shard.0).wrapping_mul(0x9e37_79b9_7f4a_7c15)),
+        // The same for all shards, so that the cursors of HSCAN and its kin outlast a move.
+        hash_seed: seed.wrapping_add(0x9e37_79b9_7f4a_7c15),
         ..EngineConfig::default()
     }
 }
 
 pub(crate) fn engine_config_of(cluster_id: &[u8; 16], what: &Opening) -> EngineConfig {
-    let seeded_as = if what.info.common_seed { ShardId(1) } else { what.shard() };
-    engine_config(cluster_id, seeded_as, &what.spec)
+    engine_config(cluster_id, &what.spec)
 }
 
 /// Whether promises were made under this id, whatever the log has.
@@ -585,7 +581,8 @@ fn find(
             if given_up.is_some() || error.is::<Deadly>() || may_pass(&error) {
                 return OpenError::Unloadable(format!("{error:#}"));
             }
-            let newer = error.downcast_ref::<LoadError>().is_some_and(LoadError::is_newer);
+            let newer =
+                error.downcast_ref::<LoadError>().is_some_and(LoadError::needs_another_build);
             let reason = format!("{error:#}");
             if newer { OpenError::Newer(reason) } else { OpenError::Amnesia(reason) }
         })?

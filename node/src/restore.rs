@@ -333,7 +333,7 @@ fn with_advice(error: anyhow::Error) -> anyhow::Error {
 pub(crate) fn is_too_new(error: &anyhow::Error) -> bool {
     error.chain().any(|cause| {
         matches!(cause.downcast_ref(), Some(LoadError::Level(_) | LoadError::SectionsVersion(_)))
-            || matches!(cause.downcast_ref(), Some(ReplayError::Newer { .. }))
+            || matches!(cause.downcast_ref(), Some(ReplayError::Level { .. }))
     })
 }
 
@@ -440,7 +440,7 @@ mod tests {
     #[test]
     fn nor_is_a_build_that_is_too_old() {
         let errors: [anyhow::Error; 2] =
-            [LoadError::Level(99).into(), ReplayError::Newer { index: 1, level: 99 }.into()];
+            [LoadError::Level(99).into(), ReplayError::Level { index: 1, level: 99 }.into()];
         for error in errors {
             assert!(with_advice(error.context("a piece")).to_string().contains("upgrade"));
         }

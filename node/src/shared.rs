@@ -24,7 +24,7 @@ pub(crate) struct NodeShared {
     pub(crate) node: NodeId,
     /// Counts the starts on this data directory.
     pub(crate) incarnation: u64,
-    /// The highest behaviour level that this build knows; the simulation plays earlier ones too.
+    /// The highest behaviour level that this build knows; the simulation plays others too.
     pub(crate) level: u16,
     /// What the process may use.
     pub(crate) memory_bytes: u64,

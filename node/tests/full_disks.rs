@@ -388,30 +388,10 @@ fn fill_under_a_long_name(client: &mut Client<'_>, disks: &Disks) -> Vec<u8> {
 #[test]
 fn a_long_name_expires_on_a_full_disk() {
     let mut cluster = Cluster::prepare(1, 0, 1, PersistenceMode::AofEverysec);
-    cluster.change_topology(|topology| topology.level = holdfast_engine::LEVEL.into());
     let Some(disks) = Disks::mount(&cluster) else { return };
     cluster.start_node(1);
     let mut client = Client::new(&cluster.topology, 1, 1);
     fill_under_a_long_name(&mut client, &disks);
     wait_until("it to go", Duration::from_secs(60), || client.read(&[b"DBSIZE"]) == ":0\r\n");
-    drop(cluster);
-}
-
-/// At a level without abbreviations.
-#[test]
-fn the_expiry_of_a_name_that_does_not_fit_waits_for_room() {
-    let mut cluster = Cluster::prepare(1, 0, 1, PersistenceMode::AofEverysec);
-    let Some(disks) = Disks::mount(&cluster) else { return };
-    cluster.start_node(1);
-    let mut client = Client::new(&cluster.topology, 1, 1);
-    let name = fill_under_a_long_name(&mut client, &disks);
-    let patience = Duration::from_secs(60);
-    let is_left = || cluster.log(1).contains("names do not fit");
-    // A machine may be too slow to fill the disk in time.
-    if client.read(&[b"EXISTS", &name]) == ":1\r\n" {
-        wait_until("it to be left", patience, is_left);
-    }
-    disks.empty(0);
-    wait_until("it to go", patience, || client.read(&[b"DBSIZE"]) == ":0\r\n");
     drop(cluster);
 }

@@ -45,7 +45,6 @@ fn a_write_is_not_earlier_than_its_cause_on_a_shard_whose_clock_is_ahead() {
 #[test]
 fn a_wait_takes_nothing_while_its_worker_has_no_link() {
     let mut cluster = Cluster::prepare(1, 0, 1, PersistenceMode::AofEverysec);
-    cluster.change_topology(|topology| topology.level = holdfast_engine::LEVEL.into());
     cluster.start_node(1);
     let [mut waiter, mut pusher] = [1, 2].map(|worker| Client::new(&cluster.topology, worker, 1));
     waiter.write(&[b"INCR", b"n"]);

@@ -68,10 +68,11 @@ struct Keys {
     notes: Option<String>,
 }
 
-const COMMANDS_OF_FIRST_LEVEL: u16 = 265;
+/// How many commands there are at the lowest behaviour level (`LEVEL_MIN` of `src/level.rs`).
+const COMMANDS_OF_FIRST_LEVEL: u16 = 266;
 
 fn first_level() -> u16 {
-    1
+    33
 }
 
 fn one() -> u32 {

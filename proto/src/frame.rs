@@ -107,7 +107,7 @@ pub enum Request {
         nonce: u64,
     },
     /// The worker's proxy has seen the state of this moment on some shard: the writes that follow get no earlier
-    /// one. The first of a link asks for [`Response::Moment`]s. From behaviour level 2 on.
+    /// one. The first of a link asks for [`Response::Moment`]s.
     After {
         unix_ms: u64,
     },

@@ -18,6 +18,7 @@ pub mod frame;
 pub mod glob;
 pub mod ids;
 pub mod internal;
+pub mod level;
 pub mod migration;
 pub mod networks;
 pub mod parameters;

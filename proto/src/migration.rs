@@ -7,11 +7,6 @@ use crate::slot::{SLOT_COUNT, Slot};
 use crate::v1;
 use std::ops::RangeInclusive;
 
-/// The behaviour level from which on slots move.
-pub const LEVEL: u16 = 2;
-/// The one from which on a shard keeps the co-location rules of its last move, and checks outdated requests by them.
-pub const RULES_LEVEL: u16 = 9;
-
 /// The error for a command whose keys are on several shards.
 pub const CROSSSLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
 /// The error for a command that was routed by a map, or by rules, which hold no more.
@@ -24,7 +19,7 @@ pub const LOADER_NAME: &str = "holdfast-loader";
 pub const RESTORE_MARK: &str = "holdfast:restoring";
 /// Likewise for the import from a running server.
 ///
-/// Keys that begin so say how far each slot is. From behaviour level 31 on, a transaction whose first command is `SET key value IFEQ
+/// Keys that begin so say how far each slot is. A transaction whose first command is `SET key value IFEQ
 /// value` of such a key fails as after a `WATCH` unless that holds: so none is executed twice, however late it comes.
 pub const IMPORT_MARK: &str = "holdfast:import";
 /// That is a hash, which may stay for a while with this field and value.

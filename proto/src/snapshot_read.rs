@@ -8,9 +8,6 @@ use crate::resp::parse_array;
 use bytes::BufMut;
 use smallvec::SmallVec;
 
-/// The behaviour level from which on all nodes understand it.
-pub const LEVEL: u16 = 2;
-
 /// Of the values that are brought together for one command. Copying them keeps executors from other work.
 pub const VALUES_BYTES_MAX: usize = 32 << 20;
 /// The error beyond that.

@@ -371,9 +371,6 @@ impl Api for Service {
         self.sentinel.step(Input::Proxy(ProxyId(id)));
         self.sentinel.sight.certificates.note_proxy(id, request.tls, request.clients_expiry_s);
         self.sentinel.observer().note_proxy_rules(ProxyId(id), request.colocation_rules);
-        if !request.knows_moves {
-            self.sentinel.observer().note_old_proxy(ProxyId(id));
-        }
         for seen in request.failovers {
             let amend = Command::AmendFailover(AmendFailover { seen: Some(seen) });
             if let Err(error) = self.sentinel.group.propose(amend).await {

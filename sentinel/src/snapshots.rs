@@ -63,10 +63,11 @@ impl Snapshots {
         let bytes = fs::read(&path).map_err(named)?;
         // No snapshot is empty, but that would be read as the state before the founding.
         let read = if bytes.is_empty() { Err(ReadError::Damaged) } else { cipher.read(&bytes) };
+        let read = read.and_then(|state: Metadata| state.check_level().map(|()| state));
         read.map_err(|error| {
             named(match error {
-                // A mistake in the configuration must not make the sentinel give up its data.
-                ReadError::UnknownKey => io::Error::other(error),
+                // A mistake in the configuration, or the wrong build, must not make the sentinel give up its data.
+                ReadError::UnknownKey | ReadError::Level(_) => io::Error::other(error),
                 _ => io::Error::new(io::ErrorKind::InvalidData, error),
             })
         })

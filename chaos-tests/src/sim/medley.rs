@@ -20,7 +20,7 @@ impl Plan {
             _ => Self::new(own),
         };
         plan.tame_clocks();
-        (plan.sentinels, plan.just_upgraded) = (3, false);
+        plan.sentinels = 3;
         plan.think = plan.think.max(ms(30));
         if base == 4 && layer >= 2 {
             plan.add_decay(&mut rng);

@@ -467,10 +467,8 @@ pub struct Plan {
     pub with_operator: bool,
     /// Nobody may know any more whether a deadly record was answered: an operator has it set aside.
     pub sets_aside: bool,
-    /// The cluster is still at the first behaviour level, unless slots are to move.
-    pub just_upgraded: bool,
-    /// The nodes begin with a build that knows only this level, and end with the present one.
-    pub old_level: Option<u16>,
+    /// The nodes end with a build that knows the next behaviour level.
+    pub upgrades: bool,
     /// These times pass at once, as if all machines were suspended.
     pub nights: Vec<Range<Duration>>,
     pub clocks: Clocks,
@@ -538,8 +536,7 @@ impl Plan {
             aimed_power_cuts: 0,
             with_operator: false,
             sets_aside: false,
-            just_upgraded: seed % 8 == 7,
-            old_level: None,
+            upgrades: false,
             nights: Vec::new(),
             clocks: if rng.chance(8) { Clocks::Wild } else { Clocks::WithinMargin },
             latency: if slow { (ms(1), ms(30)) } else { (Duration::from_micros(50), ms(2)) },

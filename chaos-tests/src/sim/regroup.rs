@@ -30,8 +30,6 @@ impl Plan {
             plan.replicas = 5;
         }
         plan.tame_clocks();
-        // Below level 3 one of two copies does not recover alone: it waits until the level has risen.
-        plan.just_upgraded = false;
         (plan.clients, plan.think) = (2, ms(100 + rng.below(300)));
         plan.length = ms(10_000 + rng.below(20_000));
         plan.patience_s = Some(if rng.chance(30) { (2, 4) } else { (300, 600) });

@@ -382,7 +382,7 @@ impl World {
 
     /// A node that was started with another build registers again.
     fn register_builds(&mut self, at: usize) {
-        if self.plan.old_level.is_none() || !self.sentinels[at].leads() {
+        if !self.plan.upgrades || !self.sentinels[at].leads() {
             return;
         }
         for known in &self.sentinels[at].topology().nodes {
@@ -728,11 +728,7 @@ impl World {
             heartbeat_addr: format!("heartbeat:{id}"),
             control_addr: format!("control:{id}"),
             metrics_addr: format!("metrics:{id}"),
-            level: if self.plan.ambush_percent.is_none() && self.plan.just_upgraded {
-                1
-            } else {
-                self.machines[id - 1].level.into()
-            },
+            level: self.machines[id - 1].level.into(),
             ..Default::default()
         };
         let command = Command::RegisterNode(RegisterNode::new(node));

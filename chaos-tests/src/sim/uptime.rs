@@ -1,7 +1,7 @@
 //! What only comes with time: other builds, and weeks in fast motion.
 //!
-//! A build is told by the highest behaviour level that it knows. That the code of earlier builds does the same at those
-//! levels is shown by recorded logs, and by `.ci/long`.
+//! A build is told by the highest behaviour level that it knows. The newer one is made up: it knows one more than this
+//! build, and does the same under it. That real builds agree is shown by recorded logs, and by `.ci/long`.
 
 use std::time::Duration;
 
@@ -17,8 +17,8 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 const DAYS: u32 = 56;
 /// Of each day; for the rest all processes are suspended.
 const WORKING_HOURS: Duration = ms(2_500);
-/// Below it one of two copies does not recover alone.
-const OLDEST_LEVEL: u16 = 3;
+/// Of the newer build.
+pub(super) const NEXT_LEVEL: u16 = LEVEL + 1;
 
 impl Plan {
     /// Nodes get a newer build one after the other, and some go back, among the faults of other plans.
@@ -26,21 +26,20 @@ impl Plan {
         let mut rng = Rng::new(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ 0xb01d);
         let own = rng.below(1 << 40);
         let mut plan = if rng.chance(25) { Self::blackout(own) } else { Self::new(own) };
-        let old = OLDEST_LEVEL + rng.below((LEVEL - OLDEST_LEVEL).into()) as u16;
-        (plan.sentinels, plan.just_upgraded, plan.old_level) = (3, false, Some(old));
+        (plan.sentinels, plan.upgrades) = (3, true);
         plan.tame_clocks();
         plan.length = plan.length.max(ms(10_000));
         let mut at = BEGIN + ms(rng.below(1_000));
         for node in 0..plan.nodes {
-            plan.faults.push((at, Fault::Build { node, level: LEVEL }));
+            plan.faults.push((at, Fault::Build { node, level: NEXT_LEVEL }));
             at += ms(rng.below(1_200));
         }
         // Before the level has risen, or when it is too late.
         for _ in 0..rng.below(3) {
             let (node, at) = (rng.below(plan.nodes as u64) as usize, at + ms(rng.below(5_000)));
             plan.faults.push((at - ms(rng.below(1_000)), Fault::Checkpoint { node }));
-            plan.faults.push((at, Fault::Build { node, level: old }));
-            plan.faults.push((at + ms(rng.below(4_000)), Fault::Build { node, level: LEVEL }));
+            plan.faults.push((at, Fault::Build { node, level: LEVEL }));
+            plan.faults.push((at + ms(rng.below(4_000)), Fault::Build { node, level: NEXT_LEVEL }));
         }
         plan.faults.sort_by_key(|(at, _)| *at);
         plan
@@ -50,7 +49,7 @@ impl Plan {
     pub fn weeks(seed: u64) -> Self {
         let mut plan = Self::new(seed);
         let mut rng = Rng::new(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ 0x3ee5);
-        (plan.sentinels, plan.just_upgraded, plan.clients) = (3, false, 2);
+        (plan.sentinels, plan.clients) = (3, 2);
         plan.tame_clocks();
         (plan.think, plan.loading) = (ms(600), (ms(0), ms(5)));
         plan.faults.clear();
@@ -102,7 +101,7 @@ impl World {
         let Some((engine, _)) = machine.process.as_ref().and_then(|it| it.engine(shard)) else {
             return;
         };
-        let (level, of_cluster) = (engine.level(), self.newest_level.max(1));
+        let (level, of_cluster) = (engine.level(), self.newest_level.max(LEVEL.into()));
         if level > machine.level || u32::from(level) > of_cluster {
             let text = format!(
                 "{shard}: node {} knows {}, and is at {level} in a cluster of {of_cluster}",
@@ -115,7 +114,7 @@ impl World {
 
     /// What is still as it was before an upgrade.
     pub(crate) fn not_upgraded(&self) -> Option<String> {
-        let is_due = self.plan.old_level.is_some() && self.newest_level < LEVEL.into();
+        let is_due = self.plan.upgrades && self.newest_level < NEXT_LEVEL.into();
         is_due.then(|| format!("the level is still {}", self.newest_level))
     }
 

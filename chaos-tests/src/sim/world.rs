@@ -20,6 +20,7 @@ use super::orders::Rpc;
 use super::plan::{Plan, Proc};
 use super::scenes::Armed;
 use super::sentinels::Sentinel;
+use super::uptime::NEXT_LEVEL;
 
 /// Boot: the first elections are over by then.
 const BOOT: Duration = Duration::from_millis(1_500);
@@ -290,8 +291,7 @@ impl World {
             let per_mille = if plan.nights.is_empty() { 960 + rng.below(81) } else { 1000 };
             Clock::new(&mut rng, per_mille)
         };
-        let level = plan.old_level.unwrap_or(LEVEL);
-        let machines = (0..plan.nodes).map(|at| Machine::new(clock(at), level)).collect();
+        let machines = (0..plan.nodes).map(|at| Machine::new(clock(at), LEVEL)).collect();
         let proxies = (0..plan.proxies).map(|at| Proxy::new(clock(at))).collect();
         let sentinels = (0..plan.sentinels).map(|at| Sentinel::new(at, clock(at))).collect();
         let mut world = Self {
@@ -565,8 +565,8 @@ impl World {
             self.start(proc);
         }
         for node in 0..self.machines.len() {
-            if self.machines[node].level < LEVEL {
-                self.switch_build(node, LEVEL);
+            if self.plan.upgrades && self.machines[node].level < NEXT_LEVEL {
+                self.switch_build(node, NEXT_LEVEL);
             }
         }
         self.clients.stop_at = self.now + AFTERMATH;

@@ -83,7 +83,7 @@ impl Sender {
                 }
                 outcome != Some(&Outcome::Executed)
             });
-            // For shards below behaviour level 31, and so that no mark is made after the import's end.
+            // So that no mark is made after the import's end.
             if outcomes.contains(&Outcome::Unclear) {
                 tokio::time::sleep(FENCE).await;
             }

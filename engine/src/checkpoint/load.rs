@@ -5,7 +5,7 @@ use crate::config::EngineConfig;
 use crate::engine::Engine;
 use crate::entry::{Deadline, Entry};
 use crate::hash;
-use crate::level::LEVEL;
+use crate::level::LEVEL_MIN;
 use crate::migration::Migration;
 use crate::rdb::decode::{Decoder, Source, Stream};
 use crate::rdb::value::Stored;
@@ -31,7 +31,7 @@ pub enum LoadError {
     Section,
     #[error("the checkpoint was written by a newer version (sections {0})")]
     SectionsVersion(u64),
-    #[error("the checkpoint has behaviour level {0}, this build knows {LEVEL}")]
+    #[error("the checkpoint has {}", holdfast_proto::level::describe_unknown(*.0))]
     Level(u64),
     #[error("the checkpoint lacks keys or lanes that it says it has")]
     Incomplete,
@@ -44,8 +44,8 @@ pub enum LoadError {
 }
 
 impl LoadError {
-    /// The file is good, but only a newer build understands it.
-    pub fn is_newer(&self) -> bool {
+    /// The file is good, but only another build understands it.
+    pub fn needs_another_build(&self) -> bool {
         matches!(self, Self::SectionsVersion(_) | Self::Level(_))
     }
 }
@@ -242,8 +242,8 @@ impl<R: Read> Loader<R> {
         } else {
             let stored = match table {
                 true => Stored::Table,
-                // Not all builds before have marked their tables.
-                false if self.engine.space.level >= 4 => Stored::Packed,
+                // A file of Redis does not mark its tables.
+                false if self.head.is_some() => Stored::Packed,
                 false => Stored::NotKnown,
             };
             let value =
@@ -310,6 +310,11 @@ impl<R: Read> Loader<R> {
 
     /// The first section: the engine is made again with the replicated settings.
     fn begin(&mut self, head: Head) -> Result<(), LoadError> {
+        // The release ea595525 writes level 1 for a shard that has not applied any entry.
+        let level = if (head.level, head.time_ms) == (1, 0) { LEVEL_MIN } else { head.level };
+        if !(LEVEL_MIN..=self.engine.cfg.level_max).contains(&level) {
+            return Err(LoadError::Level(level.into()));
+        }
         if self.head.is_some() || self.loaded != Totals::default() || head.databases == 0 {
             return Err(LoadError::Section);
         }
@@ -325,7 +330,7 @@ impl<R: Read> Loader<R> {
         self.engine.space.clock_ahead_ms = head.clock_ahead_ms;
         self.input.is_own = true;
         self.input.clock_ahead_ms = head.clock_ahead_ms;
-        self.engine.space.level = head.level;
+        self.engine.space.level = level;
         self.engine.space.growth.taken = head.growth;
         self.head = Some(head);
         Ok(())

@@ -8,7 +8,6 @@ use crate::blocking::{BlockKind, BlockRequest, Waiter, WaiterName};
 use crate::config::EngineLimits;
 use crate::engine::Engine;
 use crate::lane::{BlockedCommand, Kept, LOST, Lane, Payload, Replies, SHORT_REPLY};
-use crate::level::LEVEL;
 use crate::rdb::decode::{Decoder, Slice};
 use crate::rdb::encode::{self, length, plain_string};
 use crate::rdb::{self, opcode};
@@ -277,7 +276,7 @@ impl<'a> Section<'a> {
         if version != SECTIONS_VERSION {
             return Err(LoadError::SectionsVersion(version));
         }
-        let head = Head {
+        Ok(Head {
             time_ms: self.number()?,
             hash_seed: self.number()?,
             databases: self.narrow()?,
@@ -285,11 +284,7 @@ impl<'a> Section<'a> {
             level: self.narrow()?,
             limits: EngineLimits::from_bytes(&self.bytes()?).ok_or(LoadError::Section)?,
             growth: self.number()?,
-        };
-        if head.level > LEVEL {
-            return Err(LoadError::Level(head.level.into()));
-        }
-        Ok(head)
+        })
     }
 
     pub(super) fn totals(mut self) -> Result<Totals, LoadError> {

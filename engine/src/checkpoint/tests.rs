@@ -516,3 +516,21 @@ fn nor_are_the_pending_entries_of_a_stream() {
     assert!(pieces.iter().all(|piece| piece.len() < 2 << 20));
     assert_eq!(load(&pieces.concat()).unwrap().engine.digest(), world.engine.digest());
 }
+
+#[test]
+fn a_checkpoint_of_an_unknown_level_is_refused() {
+    let load = |level, time_ms| {
+        let mut engine = Engine::new(EngineConfig::default());
+        (engine.space.level, engine.time_ms) = (level, time_ms);
+        let mut bytes = Vec::new();
+        engine.checkpoint_begin();
+        while engine.checkpoint_step(1 << 20, &mut bytes) == CheckpointStep::More {}
+        Engine::load(EngineConfig::default(), &bytes[..]).map(|engine| engine.level())
+    };
+    for level in [1, crate::LEVEL_MIN - 1, crate::LEVEL + 1] {
+        let error = load(level, 5).unwrap_err();
+        assert!(error.needs_another_build(), "{error}");
+        assert!(error.to_string().contains(&format!("behaviour level {level},")), "{error}");
+    }
+    assert_eq!(load(1, 0).unwrap(), crate::LEVEL_MIN, "a shard without entries");
+}

@@ -12,7 +12,6 @@ use crate::config::EngineLimits;
 use crate::growth;
 use crate::hyperloglog as hll;
 use crate::keyspace::Keys;
-use crate::level::spec_for_keys;
 use crate::num::parse_i64;
 use crate::value::packed::Item;
 use crate::value::stream::log::{Log, Trim, TrimUntil};
@@ -66,29 +65,29 @@ fn rate_of(command: &str) -> Option<Rate> {
 pub(crate) fn of(keys: &mut Keys<'_>, spec: &CommandSpec, args: &[&[u8]]) -> u64 {
     match spec.name {
         "lcs" => return of_lcs(keys, args),
-        "scan" if keys.level() >= 10 => return of_scan_step(args).min(keys.count() * 5),
-        "lindex" | "lrange" | "lset" | "ltrim" if keys.level() >= 10 => {
+        "scan" => return of_scan_step(args).min(keys.count() * 5),
+        "lindex" | "lrange" | "lset" | "ltrim" => {
             return of_list_places(keys, spec, args).unwrap_or(0);
         }
-        "keys" | "scan" => return keys.count() * 5,
+        "keys" => return keys.count() * 5,
         // Zeros up to the place that is written to.
         "setrange" => return end_of_growth(keys, args, 1) / 128,
         "setbit" => return end_of_growth(keys, args, 8) / 128,
-        "copy" if keys.level() >= 5 => {
+        "copy" => {
             if let Some(ValueRef::Stream(stream)) = keys.peek_live(args[1]).map(|it| it.value()) {
                 let nodes = stream.log.nodes().iter().map(|node| node.packed().byte_len() / 100);
                 return (nodes.sum::<usize>() + growth::beside_entries(stream) / 4) as u64
                     + stream.log.len() * 20;
             }
         }
-        "pfselftest" if keys.level() >= 5 => return 2_000_000,
+        "pfselftest" => return 2_000_000,
         // Every key that anybody waits for is looked at.
-        "swapdb" | "flushdb" | "flushall" if keys.level() >= 5 => {
+        "swapdb" | "flushdb" | "flushall" => {
             let fixed = if spec.name == "swapdb" { 3_000 } else { 30_000 };
             return fixed + keys.space().waiters.key_count() as u64 * 200;
         }
         // Numbers of thousands of digits.
-        "incrbyfloat" if keys.level() >= 5 => return string_len(keys, args[1]).min(5_000) * 20,
+        "incrbyfloat" => return string_len(keys, args[1]).min(5_000) * 20,
         // Shorter ones compare nothing.
         "set" if args.len() < 5 => return 0,
         // Each entry is looked for in all groups.
@@ -101,12 +100,12 @@ pub(crate) fn of(keys: &mut Keys<'_>, spec: &CommandSpec, args: &[&[u8]]) -> u64
         _ => {}
     }
     let Some(rate) = rate_of(spec.name) else { return 0 };
-    let Ok(found) = table::keys(spec_for_keys(keys.level(), spec, args), args) else { return 0 };
+    let Ok(found) = table::keys(spec, args) else { return 0 };
     let of_each = |key: &[u8]| of_key(keys, &rate, key) + of_long_elements(keys, &rate, key);
     found.iter().map(|position| args[position.index as usize]).map(of_each).sum()
 }
 
-/// What a call costs besides, from behaviour level 7 on: next to nothing, unless its values are of an unusual shape.
+/// What a call costs besides: next to nothing, unless its values are of an unusual shape.
 pub(crate) fn of_shape(keys: &mut Keys<'_>, spec: &CommandSpec, args: &[&[u8]]) -> u64 {
     match spec.name {
         // They are asked of a copy.
@@ -157,7 +156,7 @@ pub(crate) fn of_shape(keys: &mut Keys<'_>, spec: &CommandSpec, args: &[&[u8]]) 
     }
 }
 
-/// What a call costs besides, from behaviour level 14 on: to go through a value that may be packed, once for each element that
+/// What a call costs besides: to go through a value that may be packed, once for each element that
 /// it names. Whether it is may differ between replicas.
 pub(crate) fn of_packed(
     keys: &mut Keys<'_>,
@@ -179,8 +178,7 @@ pub(crate) fn of_packed(
     {
         return 0;
     }
-    let place_command = if keys.level() >= 30 { spec.name } else { "" };
-    let searched = if place_command == "geosearchstore" { args[2] } else { args[1] };
+    let searched = if spec.name == "geosearchstore" { args[2] } else { args[1] };
     let (len, rate, bytes_max) = match value_of(keys, searched) {
         Some(ValueRef::Hash(hash)) => (hash.len(), 2, limits.hash_max_listpack_value),
         Some(ValueRef::Set(set)) => (set.len(), 1, limits.set_max_listpack_value),
@@ -204,7 +202,7 @@ pub(crate) fn of_packed(
         }
         // Several looks for each field behind `FIELDS n`.
         _ if spec.group == Group::Hash => (rate, args.len().saturating_sub(3).max(1)),
-        _ => (rate, places_named(place_command, args).max(1)),
+        _ => (rate, places_named(spec.name, args).max(1)),
     };
     (len.saturating_sub(FREE) * (rate + bytes_max / BYTES) * looks) as u64
 }
@@ -296,7 +294,7 @@ fn end_of_fields(args: &[&[u8]]) -> u64 {
 fn of_long_elements(keys: &mut Keys<'_>, rate: &Rate, key: &[u8]) -> u64 {
     /// What the rates allow for.
     const ORDINARY_BYTES: usize = 512;
-    if keys.level() < 5 || rate.element < 20 {
+    if rate.element < 20 {
         return 0;
     }
     let Some(entry) = keys.peek_live(key) else { return 0 };
@@ -354,12 +352,12 @@ pub(super) fn looks_up_elements(spec: &CommandSpec) -> bool {
         && !matches!(spec.name, "hlen" | "scard" | "zcard")
 }
 
-/// Whether a command names so many more ids than the nodes of its stream have entries that it takes a second more, from behaviour
-/// level 17 on. Each is looked for from the front of its node.
+/// Whether a command names so many more ids than the nodes of its stream have entries that it takes a second more.
+/// Each is looked for from the front of its node.
 #[inline]
 pub(super) fn names_too_many_ids(keys: &mut Keys<'_>, spec: &CommandSpec, args: &[&[u8]]) -> bool {
     const FEW: usize = 16;
-    args.len() > FEW && keys.level() >= 17 && names_ids(spec) && of_ids(keys, args, true) > SECOND
+    args.len() > FEW && names_ids(spec) && of_ids(keys, args, true) > SECOND
 }
 
 fn names_ids(spec: &CommandSpec) -> bool {
@@ -395,7 +393,7 @@ pub(super) fn of_way(log: &Log, id: StreamId) -> usize {
     log.node_of(id).map_or(0, |at| log.nodes()[at].packed().len_at_most())
 }
 
-/// What a call costs besides, from behaviour level 17 on: what it goes through without telling of it.
+/// What a call costs besides: what it goes through without telling of it.
 pub(crate) fn of_lookups(
     keys: &mut Keys<'_>,
     spec: &CommandSpec,
@@ -466,7 +464,7 @@ fn of_trim(
     Some(entries * groups * 3 + first.map_or(0, |node| 3 * node.packed().len_at_most() as u64))
 }
 
-/// What a reply costs besides its bytes, from behaviour level 17 on: each value is written, read and made one of Lua's.
+/// What a reply costs besides its bytes: each value is written, read and made one of Lua's.
 pub(crate) fn of_reply(spec: &CommandSpec, args: &[&[u8]], reply: &[u8]) -> u64 {
     // Pending entries are each looked for in their node.
     let looks_up = spec.name == "xreadgroup"
@@ -519,8 +517,7 @@ fn of_registers(keys: &mut Keys<'_>, spec: &CommandSpec, args: &[&[u8]]) -> u64 
 
 /// To look through a value once.
 fn of_look(keys: &mut Keys<'_>, rate: &Rate, key: &[u8]) -> u64 {
-    let of_bytes = if keys.level() >= 11 { of_long_elements(keys, rate, key) } else { 0 };
-    of_key(keys, rate, key) + of_bytes
+    of_key(keys, rate, key) + of_long_elements(keys, rate, key)
 }
 
 /// The same for the writes of a transaction together, by the data before it. Only those count that look through a
@@ -540,7 +537,7 @@ impl<'a> Repeats<'a> {
 
     /// For a command that [`Self::counts`].
     pub(crate) fn add(&mut self, keys: &mut Keys<'_>, spec: &CommandSpec, args: &[&'a [u8]]) {
-        let found = table::keys(spec_for_keys(keys.level(), spec, args), args);
+        let found = table::keys(spec, args);
         let (Some(rate), Ok(found)) = (rate_of(spec.name), found) else { return };
         let db = keys.db();
         let named = found.iter().map(|position| args[position.index as usize]);
@@ -569,12 +566,9 @@ impl<'a> Repeats<'a> {
 }
 
 fn string_len(keys: &mut Keys<'_>, key: &[u8]) -> u64 {
-    let level = keys.level();
     match keys.peek_live(key).map(|entry| entry.value()) {
         // Another replica may keep it as text.
-        Some(ValueRef::Int(number)) if level >= 3 => {
-            itoa::Buffer::new().format(number).len() as u64
-        }
+        Some(ValueRef::Int(number)) => itoa::Buffer::new().format(number).len() as u64,
         Some(ValueRef::Str(bytes)) => bytes.len() as u64,
         _ => 0,
     }
@@ -588,7 +582,7 @@ fn of_lcs(keys: &mut Keys<'_>, args: &[&[u8]]) -> u64 {
 fn end_of_growth(keys: &mut Keys<'_>, args: &[&[u8]], per_byte: u64) -> u64 {
     let offset = parse_i64(args[2]).and_then(|offset| u64::try_from(offset).ok()).unwrap_or(0);
     // What is further out is refused.
-    if keys.level() >= 8 && offset / per_byte >= super::string::STRING_LEN_MAX as u64 {
+    if offset / per_byte >= super::string::STRING_LEN_MAX as u64 {
         return 0;
     }
     (offset / per_byte).saturating_sub(string_len(keys, args[1]))

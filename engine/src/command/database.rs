@@ -72,7 +72,7 @@ fn swapdb(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
         let space = ctx.keys.space();
         space.swap(first, second);
         space.bump_all();
-        space.waiters.databases_changed([first, second], space.level);
+        space.waiters.databases_changed([first, second]);
     }
     ctx.reply.ok();
     Ok(())

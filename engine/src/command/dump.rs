@@ -21,10 +21,10 @@ fn dump(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let content_only = ctx.keys.clock().shows_content_only();
     let ahead_ms = ctx.keys.clock_ahead_ms();
     let for_valkey = ctx.keys.space().for_valkey;
-    let (scratch, level) = (growth::Scratch::of_write(&mut ctx.keys), ctx.keys.level());
+    let scratch = growth::Scratch::of_write(&mut ctx.keys);
     match ctx.keys.get(args[1]) {
         Some(value) if content_only => {
-            scratch.bear_bytes(2 * growth::of_copy(value, level, ctx.limits))?;
+            scratch.bear_bytes(2 * growth::of_copy(value, ctx.limits))?;
             let len = value.aggregate_len().unwrap_or(1);
             let entry = Entry::new(&[], value.made_anew(ctx.limits), None);
             ctx.reply.bulk(&payload::write(entry.value(), ahead_ms, for_valkey));
@@ -50,16 +50,14 @@ fn restore(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     const BUSY_KEY: CommandError = CommandError::Text("BUSYKEY Target key name already exists.");
     const NEGATIVE_TTL: CommandError = CommandError::Text("ERR Invalid TTL value, must be >= 0");
     let (key, ttl, payload) = (args[1], args[2], args[3]);
-    let options = Options::parse(&args[4..], ctx.keys.level())?;
+    let options = Options::parse(&args[4..])?;
     if !options.replace && ctx.keys.exists(key) {
         return Err(BUSY_KEY);
     }
     let ttl = u64::try_from(int_arg(ttl)?).map_err(|_| NEGATIVE_TTL)?;
-    let level = ctx.keys.level();
     let (value, counted) = match options.join {
         // It was counted with its command.
-        false if level >= 21 => (unpack(ctx, payload)?, payload.len()),
-        false => (unpack(ctx, payload)?, 0),
+        false => (unpack(ctx, payload)?, payload.len()),
         true => join(ctx, key, payload)?,
     };
     let now_ms = ctx.keys.now_ms();
@@ -75,7 +73,7 @@ fn restore(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
         ctx.keys.delete(key);
     } else {
         if ctx.keys.space().growth.counts_copies() {
-            let bytes = growth::of_copy((&value).into(), level, ctx.limits);
+            let bytes = growth::of_copy((&value).into(), ctx.limits);
             ctx.keys.space().growth.add(bytes.saturating_sub(counted))?;
         }
         ctx.keys.replace(key, value, expire_at);
@@ -87,15 +85,10 @@ fn restore(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
 }
 
 fn unpack(ctx: &mut Ctx<'_>, payload: &[u8]) -> Result<Value, CommandError> {
-    let (ahead_ms, level) = (ctx.keys.clock_ahead_ms(), ctx.keys.level());
+    let ahead_ms = ctx.keys.clock_ahead_ms();
     let (room, overdue) = (unpack_room(ctx).saturating_add(payload.len()), overdue(ctx));
     let _unpacking = overdue.as_ref().map(|overdue| overdue.begin_unpacking(payload.len()));
-    let value = payload::read_at_level(payload, ahead_ms, ctx.limits, level, room)
-        .map_err(payload_error)?;
-    if payload[0] == kind::STREAM_LISTPACKS_5 && level < 2 {
-        return Err(CommandError::Text("ERR Bad data format"));
-    }
-    Ok(value)
+    payload::read_within(payload, ahead_ms, ctx.limits, room).map_err(payload_error)
 }
 
 /// The value, and the bytes of the list. Once the checksum fits, the list is used up as it is read, whatever comes of it: a node
@@ -103,23 +96,22 @@ fn unpack(ctx: &mut Ctx<'_>, payload: &[u8]) -> Result<Value, CommandError> {
 fn join(ctx: &mut Ctx<'_>, key: &[u8], last: &[u8]) -> Result<(Value, usize), CommandError> {
     let counted = visit_pieces(ctx, key, |_| {})?;
     ctx.keys.charge(counted);
-    let (ahead_ms, level) = (ctx.keys.clock_ahead_ms(), ctx.keys.level());
+    let ahead_ms = ctx.keys.clock_ahead_ms();
     let (room, overdue) = (unpack_room(ctx).saturating_add(counted + last.len()), overdue(ctx));
     let _unpacking = overdue.as_ref().map(|overdue| overdue.begin_unpacking(counted + last.len()));
     let mut check = payload::Check::new(counted + last.len());
     visit_pieces(ctx, key, |piece| check.add(piece))?;
     check.add(last);
     let body = check.end().map_err(payload_error)?;
-    let pieces: Box<dyn Iterator<Item = Vec<u8>>> = if level < 21 {
-        Box::new(ctx.keys.list(key)?.into_iter().flat_map(List::iter).map(Item::to_vec))
-    } else if let Some((Value::List(mut list), _)) = ctx.keys.take(key) {
-        ctx.keys.notify(EventClasses::GENERIC, "del", key);
-        Box::new(std::iter::from_fn(move || list.pop(End::Front)))
-    } else {
-        Box::new(std::iter::empty())
-    };
+    let pieces: Box<dyn Iterator<Item = Vec<u8>>> =
+        if let Some((Value::List(mut list), _)) = ctx.keys.take(key) {
+            ctx.keys.notify(EventClasses::GENERIC, "del", key);
+            Box::new(std::iter::from_fn(move || list.pop(End::Front)))
+        } else {
+            Box::new(std::iter::empty())
+        };
     let payload = Pieces { rest: pieces, present: Cursor::default() }.chain(last);
-    let value = body.read(payload, ahead_ms, ctx.limits, level, room).map_err(payload_error)?;
+    let value = body.read(payload, ahead_ms, ctx.limits, room).map_err(payload_error)?;
     Ok((value, counted))
 }
 
@@ -127,9 +119,6 @@ fn join(ctx: &mut Ctx<'_>, key: &[u8], last: &[u8]) -> Result<(Value, usize), Co
 fn unpack_room(ctx: &mut Ctx<'_>) -> usize {
     /// What a packed value may take in a file beyond what it counts.
     const PACKING_BYTES: usize = 1 << 20;
-    if ctx.keys.level() < 21 {
-        return usize::MAX;
-    }
     ctx.keys.space().growth.room().saturating_add(PACKING_BYTES)
 }
 
@@ -194,13 +183,13 @@ struct Options {
 }
 
 impl Options {
-    fn parse(args: &[&[u8]], level: u16) -> Result<Self, CommandError> {
+    fn parse(args: &[&[u8]]) -> Result<Self, CommandError> {
         let mut options = Self::default();
         let mut rest = args;
         while let Some((&option, mut after)) = rest.split_first() {
             if is_option(option, "REPLACE") {
                 options.replace = true;
-            } else if is_option(option, "JOIN") && level >= 2 {
+            } else if is_option(option, "JOIN") {
                 options.join = true;
             } else if is_option(option, "ABSTTL") {
                 options.absolute = true;

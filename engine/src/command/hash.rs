@@ -212,11 +212,11 @@ enum Parts {
 
 fn all(ctx: &mut Ctx<'_>, args: &[&[u8]], parts: Parts) -> CommandResult {
     let by_content = ctx.keys.clock().shows_content_only();
-    let scratch = if by_content { Scratch::of_picks(&mut ctx.keys) } else { Scratch::ANY };
-    let counts_due = counts_due(ctx);
+    let scratch = if by_content { Scratch::of_command(&mut ctx.keys) } else { Scratch::ANY };
     let hash = ctx.keys.live_hash(args[1])?;
     let len = hash.len();
-    let visited = if counts_due { hash.stored_len() } else { len };
+    // Fields that are due are gone through until the primary has them deleted, and none is while a script runs.
+    let visited = hash.stored_len();
     // The list that puts them in order.
     scratch.bear_bytes(visited * 48)?;
     match parts {
@@ -235,16 +235,11 @@ fn all(ctx: &mut Ctx<'_>, args: &[&[u8]], parts: Parts) -> CommandResult {
     Ok(())
 }
 
-/// Fields that are due are gone through until the primary has them deleted, and none is while a script runs.
-fn counts_due(ctx: &Ctx<'_>) -> bool {
-    ctx.keys.level() >= 28
-}
-
 fn hscan(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let cursor = cursor_arg(args[2])?;
     let search = Search::new(&mut ctx.keys);
     let by_content = ctx.keys.clock().shows_content_only();
-    let count_max = Scratch::of_picks(&mut ctx.keys).elements_max();
+    let count_max = Scratch::of_command(&mut ctx.keys).elements_max();
     let live = ctx.keys.live_hash(args[1])?;
     let Some(hash) = live.stored() else {
         ctx.scan_header(0, 0);
@@ -286,10 +281,10 @@ fn hrandfield(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     if let Some((Picks::Repeated(count), true)) = picks {
         ctx.keys.expect_lookups(args[1], count);
     }
-    let (scratch, counts_due) = (PickScratch::of(&mut ctx.keys), counts_due(ctx));
+    let scratch = PickScratch::of(&mut ctx.keys);
     let hash = ctx.keys.live_hash(args[1])?;
     let len = hash.len();
-    let due = if counts_due { hash.stored_len() - len } else { 0 };
+    let due = hash.stored_len() - len;
     let Some((picks, with_values)) = picks else {
         match len {
             0 => ctx.reply.null(),

@@ -28,10 +28,10 @@ impl From<Corrupted> for CommandError {
 }
 
 fn pfadd(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
-    let (key, level) = (args[1], ctx.keys.level());
+    let key = args[1];
     let created = match read(ctx, key)? {
         // Each change would move all of it.
-        Some(value) if level >= 17 && hll::is_overlong(value) => return Err(Corrupted.into()),
+        Some(value) if hll::is_overlong(value) => return Err(Corrupted.into()),
         value => value.is_none(),
     };
     let value = ctx.keys.string_mut(key)?;

@@ -77,7 +77,7 @@ fn move_to(ctx: &mut Ctx<'_>, from: &[u8], to: &[u8]) -> CommandResult {
         return if ctx.keys.exists(from) { Ok(()) } else { Err(CommandError::NoSuchKey) };
     }
     let leaves_table = Slot::of_key(from) != Slot::of_key(to);
-    let more = to.len().saturating_sub(from.len()) + growth::of_leaving(&ctx.keys, leaves_table);
+    let more = to.len().saturating_sub(from.len()) + growth::of_leaving(leaves_table);
     if more > 0 && ctx.keys.peek_live(from).is_some() {
         growth::tolerate(&mut ctx.keys, more)?;
     }
@@ -131,9 +131,8 @@ fn copy(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
 fn copy_if_it_fits(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<Value, CommandError> {
     const SEEN: &str = "it was just seen";
     if ctx.keys.space().growth.counts_copies() {
-        let level = ctx.keys.level();
         let value = ctx.keys.peek_live(key).expect(SEEN).value();
-        let bytes = growth::of_copy(value, level, ctx.limits);
+        let bytes = growth::of_copy(value, ctx.limits);
         ctx.keys.space().growth.add(bytes)?;
     }
     Ok(ctx.keys.copy_of(key, ctx.limits).expect(SEEN))
@@ -149,7 +148,7 @@ fn move_key(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     ctx.keys.set_db(to_db);
     let taken = ctx.keys.exists(key);
     ctx.keys.set_db(from_db);
-    let more = growth::of_leaving(&ctx.keys, !taken);
+    let more = growth::of_leaving(!taken);
     if more > 0 && ctx.keys.peek_live(key).is_some() {
         growth::tolerate(&mut ctx.keys, more)?;
     }

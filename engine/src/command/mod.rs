@@ -221,8 +221,7 @@ impl Registered {
         if self.readonly || !ctx.in_exec && args.len() <= PACKED_MAX || !ctx.keys.clock().apply {
             return false;
         }
-        let level = ctx.keys.level();
-        let room = ctx.keys.space().growth.room_for_overhead(level);
+        let room = ctx.keys.space().growth.room_for_overhead();
         if Estimate::at_worst(args.len()) <= room {
             return false;
         }
@@ -238,10 +237,7 @@ impl Registered {
     pub(crate) fn run(&self, ctx: &mut Ctx<'_>, args: &[&[u8]]) {
         let result = if !self.spec.arity_fits(args.len()) {
             Err(CommandError::Arity(self.spec.name.to_owned()))
-        } else if self.combines
-            && ctx.keys.level() >= 2
-            && cost::repeats_too_much(&mut ctx.keys, self.spec, args)
-        {
+        } else if self.combines && cost::repeats_too_much(&mut ctx.keys, self.spec, args) {
             Err(CommandError::Text("ERR the same large key is named too often"))
         } else if cost::names_too_many_ids(&mut ctx.keys, self.spec, args) {
             Err(CommandError::Text("ERR too many IDs for a stream with so few entries"))
@@ -254,8 +250,7 @@ impl Registered {
                 ctx.keys.expect_lookups(args[1], args.len() - 1);
             }
             let result = (self.run)(ctx, args);
-            let level = ctx.keys.level();
-            ctx.keys.space().growth.settle(level);
+            ctx.keys.space().growth.settle();
             result
         };
         ctx.keys.space().end_command(ctx.limits);
@@ -265,8 +260,7 @@ impl Registered {
             match error {
                 CommandError::Bytes(text) => {
                     // A script's error is copied four times.
-                    let len_max = if ctx.keys.level() >= 27 { 64 << 10 } else { usize::MAX };
-                    ctx.reply.error_bytes(&text[..text.len().min(len_max)]);
+                    ctx.reply.error_bytes(&text[..text.len().min(64 << 10)]);
                 }
                 error => ctx.reply.error(&error.to_string()),
             }

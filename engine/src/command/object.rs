@@ -27,14 +27,14 @@ fn object(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     }
     let now_s = (ctx.keys.now_ms() / 1000) as u32;
     let config = ctx.keys.space().eviction;
-    let (content_only, level) = (ctx.keys.clock().shows_content_only(), ctx.keys.level());
+    let content_only = ctx.keys.clock().shows_content_only();
     let Some(entry) = ctx.keys.peek_entry(args[2]) else {
         ctx.reply.null();
         return Ok(());
     };
     if content_only && (is_option(sub, "ENCODING") || is_option(sub, "REFCOUNT")) {
         let len = entry.value().aggregate_len().unwrap_or(1);
-        let (encoding, refcount) = if is_long(entry.value(), level) {
+        let (encoding, refcount) = if is_long(entry.value()) {
             (encoding_of_long(entry.value()), 1)
         } else {
             let anew = made_anew(args[2], entry, ctx.limits);
@@ -86,10 +86,10 @@ fn made_anew(key: &[u8], entry: &Entry, limits: &EngineLimits) -> Entry {
 }
 
 /// Too long to be made anew for a look at it: a node may not bear it twice.
-fn is_long(value: ValueRef<'_>, level: u16) -> bool {
+fn is_long(value: ValueRef<'_>) -> bool {
     const BYTES_MAX: usize = 16 << 20;
     let beside = if let ValueRef::Stream(stream) = value { beside_entries(stream) } else { 0 };
-    level >= 23 && content_len(value) + beside > BYTES_MAX
+    content_len(value) + beside > BYTES_MAX
 }
 
 fn encoding_of_long(value: ValueRef<'_>) -> &'static str {
@@ -150,26 +150,18 @@ fn memory(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
         }
     }
     let content_only = ctx.keys.clock().shows_content_only();
-    let level = ctx.keys.level();
-    let own = if level < 2 { Entry::own_memory_at_level_1 } else { Entry::own_memory };
     // The table's share: a bucket of 64 bytes for about five entries.
-    let usage = |entry: &Entry| own(entry) + entry.accounted() + 64 / 5;
+    let usage = |entry: &Entry| entry.own_memory() + entry.accounted() + 64 / 5;
     match ctx.keys.peek_entry(args[2]) {
-        Some(entry) if content_only && is_long(entry.value(), level) => {
+        Some(entry) if content_only && is_long(entry.value()) => {
             let len = entry.value().aggregate_len().unwrap_or(1);
-            ctx.reply.count(args[2].len() + of_copy(entry.value(), level, ctx.limits));
+            ctx.reply.count(args[2].len() + of_copy(entry.value(), ctx.limits));
             ctx.keys.charge(len);
         }
         Some(entry) if content_only => {
             let len = entry.value().aggregate_len().unwrap_or(1);
             let entry = made_anew(args[2], entry, ctx.limits);
-            ctx.reply.count(match entry.value() {
-                ValueRef::Stream(stream) if level < 22 => {
-                    let unit = |bytes: usize| bytes.next_multiple_of(ACCOUNT_UNIT);
-                    usage(&entry) + unit(stream.memory_before_level_22()) - unit(stream.memory())
-                }
-                _ => usage(&entry),
-            });
+            ctx.reply.count(usage(&entry));
             ctx.keys.charge(len);
         }
         Some(entry) => ctx.reply.count(usage(entry)),

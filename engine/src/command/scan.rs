@@ -83,18 +83,12 @@ pub(crate) struct Search {
 
 impl Search {
     pub(crate) fn new(keys: &mut Keys<'_>) -> Self {
-        let glob = if !Self::is_bounded(keys) {
-            glob::Search::unbounded()
-        } else if !keys.clock().script {
+        let glob = if !keys.clock().script {
             glob::Search::of_data().after(keys.space().searched)
         } else {
             glob::Search::of_data()
         };
         Self { glob, met: Cell::new(0) }
-    }
-
-    fn is_bounded(keys: &Keys<'_>) -> bool {
-        !keys.clock().apply || keys.level() >= 5
     }
 
     pub(crate) fn matches(&self, pattern: &[u8], text: &[u8]) -> bool {
@@ -110,7 +104,7 @@ impl Search {
         /// They take as long as to put an element in order.
         const STEPS_PER_ELEMENT: usize = 64;
         let clock = keys.clock();
-        let steps = if Self::is_bounded(keys) { self.glob.extra_steps() } else { 0 };
+        let steps = self.glob.extra_steps();
         if clock.script {
             keys.space().charged += steps / STEPS_PER_ELEMENT;
             keys.charge_bytes(self.met.get());
@@ -148,7 +142,7 @@ fn scan(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     if options.no_values || options.no_scores {
         return Err(CommandError::Syntax);
     }
-    let (mut found, mut scratch) = (Vec::new(), Scratch::of_picks(&mut ctx.keys));
+    let (mut found, mut scratch) = (Vec::new(), Scratch::of_command(&mut ctx.keys));
     // Empty buckets count too, so that a sparse table cannot hold up others.
     for _ in 0..options.count.saturating_mul(10) {
         let before = found.len();

@@ -122,7 +122,7 @@ fn smismember(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
 
 fn smembers(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let by_content = ctx.keys.clock().shows_content_only();
-    let scratch = if by_content { Scratch::of_picks(&mut ctx.keys) } else { Scratch::ANY };
+    let scratch = if by_content { Scratch::of_command(&mut ctx.keys) } else { Scratch::ANY };
     let set = ctx.keys.set(args[1])?;
     let len = set.map_or(0, Set::len);
     // The list that puts them in order.
@@ -139,7 +139,7 @@ fn sscan(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let cursor = cursor_arg(args[2])?;
     let search = Search::new(&mut ctx.keys);
     let by_content = ctx.keys.clock().shows_content_only();
-    let count_max = Scratch::of_picks(&mut ctx.keys).elements_max();
+    let count_max = Scratch::of_command(&mut ctx.keys).elements_max();
     let Some(set) = ctx.keys.set(args[1])? else {
         ctx.scan_header(0, 0);
         return Ok(());

@@ -118,14 +118,12 @@ fn admit_names<'a>(
     /// Patterns for which any number of elements is taken, and look-ups beyond those: a second or two.
     const FREE_PATTERNS: usize = 4;
     const LOOKUPS_MAX: usize = 4_000_000;
-    if keys.level() >= 17
-        && patterns.len().saturating_sub(FREE_PATTERNS) * elements.len() > LOOKUPS_MAX
-    {
+    if patterns.len().saturating_sub(FREE_PATTERNS) * elements.len() > LOOKUPS_MAX {
         return Err(CommandError::Text("ERR too many GET patterns for so many elements"));
     }
     const FREE_BYTES: usize = 256;
     const BYTES_MAX: usize = 256 << 20;
-    if keys.level() < 5 || patterns.iter().all(|pattern| *pattern == b"#") {
+    if patterns.iter().all(|pattern| *pattern == b"#") {
         return Ok(());
     }
     let own: usize = patterns.iter().map(|pattern| pattern.len()).sum();
@@ -147,8 +145,7 @@ fn admit_names<'a>(
 fn run(ctx: &mut Ctx<'_>, args: &[&[u8]], may_store: bool) -> CommandResult {
     let options = Options::parse(&args[2..], may_store)?;
     let (elements, is_set) = Elements::read(ctx, args[1])?;
-    let room = if ctx.keys.level() < 2 { usize::MAX } else { REPLY_BYTES_MAX };
-    let lookups = &mut Lookups { left: Some(room), paid_to: room };
+    let lookups = &mut Lookups { left: Some(REPLY_BYTES_MAX), paid_to: REPLY_BYTES_MAX };
     // A BY pattern without a star names no key: elements keep the order that they are stored in.
     let keep_order = options.by.is_some_and(|by| !by.contains(&b'*'));
     let content_only = ctx.keys.clock().shows_content_only();
@@ -345,12 +342,11 @@ fn lookup<'a>(
     if let Some(field) = field {
         /// So many fields are passed for nothing.
         const FREE: usize = 16;
-        let level = keys.level();
         keys.expect_lookups(&key, 1);
         let hash = keys.live_hash(&key).ok()?;
         // One that may be packed, here or on another replica, is gone through: each field counts like eight bytes.
         let len = hash.stored()?.len();
-        if level >= 17 && len <= PACKED_MAX {
+        if len <= PACKED_MAX {
             *left = left.and_then(|left| left.checked_sub(8 * len.saturating_sub(FREE)));
             left.as_ref()?;
         }

@@ -383,13 +383,12 @@ fn xadd(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     if pairs.iter().map(|text| text.len()).sum::<usize>() > ENTRY_BYTES_MAX {
         return Err(CommandError::Text("ERR Elements are too large to be stored"));
     }
-    let level = ctx.keys.level();
     let stream = ctx.keys.stream_or_new(key)?;
     stream.log.append(id, pairs, ctx.limits);
     if let Some((producer, entry)) = &producer {
         stream.producers.get_or_insert_default().add(producer, entry, id);
     }
-    let trimmed = options.trim.map_or(0, |trim| stream.trim(trim, options.references, level));
+    let trimmed = options.trim.map_or(0, |trim| stream.trim(trim, options.references));
     ctx.keys.owe(overhead::STREAM_PART * (usize::from(is_new) + usize::from(producer.is_some())));
     ctx.keys.modified(key);
     ctx.keys.notify(EventClasses::STREAM, "xadd", key);
@@ -413,9 +412,7 @@ pub(super) fn trim_of(
 fn xtrim(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let Options { trim, references, .. } = Options::parse(args, false, ctx.limits)?;
     let trim = trim.expect("a strategy is required");
-    let level = ctx.keys.level();
-    let removed =
-        ctx.keys.stream_mut(args[1])?.map_or(0, |stream| stream.trim(trim, references, level));
+    let removed = ctx.keys.stream_mut(args[1])?.map_or(0, |stream| stream.trim(trim, references));
     if removed > 0 {
         ctx.keys.modified_quietly(args[1]);
         ctx.keys.notify(EventClasses::STREAM, "xtrim", args[1]);

@@ -59,7 +59,7 @@ fn parse<'a, 'b>(args: &'a [&'b [u8]]) -> Result<(References, &'a [&'b [u8]]), C
 /// Each id is looked for in all groups. Seconds of that would be taken for a command that never ends, which costs a process.
 fn admit(ctx: &mut Ctx<'_>, key: &[u8], references: References, ids: usize) -> CommandResult {
     const LOOKS_MAX: u64 = 20_000_000;
-    let looks = ctx.keys.level() >= 7 && !matches!(references, References::Keep);
+    let looks = !matches!(references, References::Keep);
     if looks && super::cost::group_count(&mut ctx.keys, key) * ids as u64 > LOOKS_MAX {
         return Err(CommandError::Text("ERR too many IDs for a stream with so many groups"));
     }
@@ -184,21 +184,14 @@ impl Release {
     }
 }
 
-/// XNACK key group ...: the entries have no consumer afterwards, and whoever claims gets them first. At level 1
-/// they went to the consumer with the empty name, and IDS had one place.
+/// XNACK key group ...: the entries have no consumer afterwards, and whoever claims gets them first.
 fn xnack(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
-    let (now_ms, level) = (ctx.keys.now_ms(), ctx.keys.level());
-    if level < 2 && args.iter().rposition(|arg| is_option(arg, "IDS")) != Some(4) {
-        return Err(CommandError::Syntax);
-    }
     if ctx.keys.stream_mut(args[1])?.is_none_or(|stream| stream.group(args[2]).is_none()) {
         return Err(no_group(args[1], args[2]));
     }
     let release = Release::parse(&args[3..])?;
     // An entry that is given back takes about twice the memory.
-    if release.force || level >= 26 {
-        growth::tolerate(&mut ctx.keys, release.ids.len() * PENDING)?;
-    }
+    growth::tolerate(&mut ctx.keys, release.ids.len() * PENDING)?;
     let (log, groups) = ctx.keys.stream_mut(args[1])?.expect("just seen").parts();
     let mut group = groups.get_mut(args[2]).expect("just seen");
     let mut released = 0;
@@ -208,9 +201,8 @@ fn xnack(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
         else {
             continue;
         };
-        let consumer = (level < 2).then(|| group.see_consumer(b"", now_ms).0);
         let deliveries = release.deliveries(before);
-        group.set_pending(Pending { id, delivered_ms: 0, deliveries, consumer });
+        group.set_pending(Pending { id, delivered_ms: 0, deliveries, consumer: None });
         released += 1;
     }
     drop(group);

@@ -321,7 +321,7 @@ pub(super) fn since(at_ms: u64, now_ms: u64) -> i64 {
 
 impl Claim {
     /// Gives an entry of the stream to the consumer, if it is pending long enough; whether it did.
-    fn take(&self, group: &mut Group, consumer: u32, id: StreamId, level: u16) -> bool {
+    fn take(&self, group: &mut Group, consumer: u32, id: StreamId) -> bool {
         let old = group.pending(id);
         let deliveries = match old {
             Some(old) => {
@@ -338,7 +338,7 @@ impl Claim {
         let deliveries = match self.retry_count {
             Some(count) => count,
             None if self.just_id => deliveries,
-            None => Pending::one_more(deliveries, level),
+            None => Pending::one_more(deliveries),
         };
         group.set_pending(Pending {
             id,
@@ -354,7 +354,7 @@ impl Claim {
 /// XCLAIM key group consumer min-idle-time id [id ...] [IDLE ms] [TIME unix-time-ms]
 /// [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID id]
 fn xclaim(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
-    let (now_ms, level) = (ctx.keys.now_ms(), ctx.keys.level());
+    let now_ms = ctx.keys.now_ms();
     let clock_ahead_ms = ctx.keys.clock_ahead_ms();
     let consumer_bytes = consumer_bytes(ctx, args)?;
     let min_idle = parse_i64(args[4])
@@ -374,7 +374,7 @@ fn xclaim(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
             group.remove_pending(id);
             continue;
         };
-        if claim.take(&mut group, consumer, id, level) {
+        if claim.take(&mut group, consumer, id) {
             match claim.just_id {
                 true => ctx.reply.stream_id(id),
                 false => ctx.reply.stream_entry(&entry),
@@ -459,7 +459,7 @@ fn claim_options(
 fn xautoclaim(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     /// Pending entries looked at for each that may be returned.
     const ATTEMPTS_FACTOR: usize = 10;
-    let (now_ms, level) = (ctx.keys.now_ms(), ctx.keys.level());
+    let now_ms = ctx.keys.now_ms();
     let min_idle = parse_i64(args[4])
         .ok_or(CommandError::Text("ERR Invalid min-idle-time argument for XAUTOCLAIM"))?;
     let start = start_arg(args[5])?;
@@ -503,7 +503,7 @@ fn xautoclaim(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
         if !is_there(pending.id) {
             group.remove_pending(pending.id);
             gone.push(pending.id);
-        } else if claim.take(&mut group, consumer, pending.id, level) {
+        } else if claim.take(&mut group, consumer, pending.id) {
             claimed.push(pending.id);
         }
     };
@@ -520,9 +520,7 @@ fn xautoclaim(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     ctx.reply.array(gone.len());
     gone.into_iter().for_each(|id| ctx.reply.stream_id(id));
     drop(group);
-    if level >= 17 {
-        ctx.keys.charge_bytes(2 * passed);
-    }
+    ctx.keys.charge_bytes(2 * passed);
     ctx.keys.account(args[1]);
     if created {
         ctx.keys.notify(EventClasses::STREAM, "xgroup-createconsumer", args[1]);

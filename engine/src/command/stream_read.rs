@@ -40,20 +40,13 @@ struct Allowance {
     entries_max: usize,
     bytes_max: usize,
     taken: usize,
-    /// What the reply has no room for counts too.
-    counts_whole: bool,
     /// See [`crate::blocking::Waiters::claims_left`].
     claims_left: Option<usize>,
 }
 
 impl Allowance {
-    const ANY: Self = Self {
-        entries_max: usize::MAX,
-        bytes_max: usize::MAX,
-        taken: 0,
-        counts_whole: true,
-        claims_left: None,
-    };
+    const ANY: Self =
+        Self { entries_max: usize::MAX, bytes_max: usize::MAX, taken: 0, claims_left: None };
     /// What a claimed entry counts besides its reply, if its node is of the usual length: it is looked up there.
     const CLAIM_BYTES: usize = 1 << 10;
     /// And a new one.
@@ -61,15 +54,15 @@ impl Allowance {
 
     /// The first entry goes in however long it is.
     fn is_spent(&self, reply: &Reply<'_>) -> bool {
-        let len = if self.counts_whole { reply.whole_len() } else { reply.len() };
+        // What the reply has no room for counts too.
+        let len = reply.whole_len();
         self.taken >= self.entries_max || (self.taken > 0 && len >= self.bytes_max)
     }
 
     /// No more than so many further entries are taken.
     fn entries_left(&self) -> usize {
         const ENTRY_BYTES_MIN: usize = 16;
-        let by_size =
-            if self.counts_whole { self.bytes_max / ENTRY_BYTES_MIN + 1 } else { usize::MAX };
+        let by_size = self.bytes_max / ENTRY_BYTES_MIN + 1;
         by_size.min(self.entries_max.saturating_sub(self.taken))
     }
 
@@ -106,10 +99,10 @@ impl Allowance {
 
 impl<'a, 'b> Request<'a, 'b> {
     fn parse(args: &'a [&'b [u8]], ctx: &Ctx<'_>, in_group: bool) -> Result<Self, CommandError> {
-        let (now_ms, has_allowance) = (ctx.keys.now_ms(), ctx.keys.level() >= 2);
+        let now_ms = ctx.keys.now_ms();
         let mut request = Self {
             count: usize::MAX,
-            allowance: Allowance { counts_whole: ctx.keys.level() >= 12, ..Allowance::ANY },
+            allowance: Allowance::ANY,
             block: None,
             group: None,
             noack: false,
@@ -128,11 +121,11 @@ impl<'a, 'b> Request<'a, 'b> {
                 at += 1;
                 let count = int_arg(args[at])?;
                 request.count = if count <= 0 { usize::MAX } else { count as usize };
-            } else if is_option(option, "MAXCOUNT") && more > 0 && has_allowance {
+            } else if is_option(option, "MAXCOUNT") && more > 0 {
                 at += 1;
                 request.allowance.entries_max =
                     at_least(1, args[at], "ERR MAXCOUNT must be a positive integer")?;
-            } else if is_option(option, "MAXSIZE") && more > 0 && has_allowance {
+            } else if is_option(option, "MAXSIZE") && more > 0 {
                 at += 1;
                 request.allowance.bytes_max =
                     at_least(1, args[at], "ERR MAXSIZE must be a positive integer")?;
@@ -166,7 +159,7 @@ impl<'a, 'b> Request<'a, 'b> {
                     |name: &&[u8]| is_option(name, "STREAMS") || is_option(name, "GROUP");
                 let misleads =
                     request.group.is_some() || args[at + 1..at + 3].iter().any(is_keyword);
-                if at > 1 && misleads && ctx.keys.level() >= 8 {
+                if at > 1 && misleads {
                     return Err(CommandError::Text(
                         "ERR GROUP must be given once, and as the first option if its names are keywords",
                     ));
@@ -236,21 +229,17 @@ fn deadline(text: &[u8], now_ms: u64) -> Result<Option<u64>, CommandError> {
 fn admit_repeats(ctx: &mut Ctx<'_>, request: &Request<'_, '_>) -> CommandResult {
     const FREE_REPEATS: usize = 4;
     const REPEATED_BYTES_MAX: usize = 32 << 20;
-    if ctx.keys.level() < 13 || request.keys.len() <= FREE_REPEATS {
+    if request.keys.len() <= FREE_REPEATS {
         return Ok(());
     }
     // They are looked for in each stream.
     let names_len = request.group.map_or(0, |(group, consumer)| group.len() + consumer.len());
-    if ctx.keys.level() >= 17 && names_len * request.keys.len() > 8 * REPEATED_BYTES_MAX {
+    if names_len * request.keys.len() > 8 * REPEATED_BYTES_MAX {
         return Err(CommandError::Text(
             "ERR the names of group and consumer are too long for so many streams",
         ));
     }
-    ctx.keys.charge_bytes(if ctx.keys.level() >= 17 {
-        names_len * request.keys.len() / 8
-    } else {
-        0
-    });
+    ctx.keys.charge_bytes(names_len * request.keys.len() / 8);
     let mut names = request.keys.to_vec();
     names.sort_unstable();
     let mut repeated = 0;
@@ -366,10 +355,10 @@ fn xreadgroup(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let now_ms = ctx.keys.now_ms();
     let request = Request::parse(args, ctx, true)?;
     admit_repeats(ctx, &request)?;
-    let (mut allowance, level) = (request.allowance, ctx.keys.level());
+    let mut allowance = request.allowance;
     let (group_name, consumer_name) = request.group.expect("checked by the parser");
     // They are compared with several others in each stream, also if the last one then has no such group.
-    let names_len = if level >= 32 { group_name.len() + consumer_name.len() } else { 0 };
+    let names_len = group_name.len() + consumer_name.len();
     let mut passed = names_len * request.keys.len() / NAME_BYTES_PER_ELEMENT;
     ctx.keys.space().waiters.passed = passed;
     let (mut wanted, mut consumers_bytes) = (Vec::with_capacity(request.keys.len()), 0);
@@ -405,7 +394,7 @@ fn xreadgroup(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let adds_pending = !request.noack && wanted.iter().any(|it| matches!(it, Wanted::New));
     growth::tolerate(&mut ctx.keys, consumers_bytes + usize::from(adds_pending) * PENDING)?;
     if adds_pending {
-        let more = ctx.keys.space().growth.tolerance(level) / PENDING;
+        let more = ctx.keys.space().growth.tolerance() / PENDING;
         allowance.entries_max = allowance.entries_max.min(1 + more);
     }
     allowance.claims_left = ctx.keys.space().waiters.claims_left;
@@ -414,7 +403,7 @@ fn xreadgroup(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let mut look_again_ms = None;
     for (key, wanted) in request.keys.iter().zip(wanted) {
         // A waiter that has got something leaves its other streams to the next call.
-        let is_served = level >= 24 && served > 0 && allowance.claims_max() == 0;
+        let is_served = served > 0 && allowance.claims_max() == 0;
         if is_served || allowance.is_spent(&ctx.reply) {
             break;
         }
@@ -423,7 +412,7 @@ fn xreadgroup(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
         let mut group = groups.get_mut(group_name).expect("checked above");
         let (consumer, created) = group.see_consumer(consumer_name, now_ms);
         let mut delivery =
-            Delivery { now_ms, level, consumer, count: request.count, allowance: &mut allowance };
+            Delivery { now_ms, consumer, count: request.count, allowance: &mut allowance };
         match wanted {
             Wanted::New => {
                 let (claimed, next_ms) = match request.claim_ms {
@@ -496,7 +485,6 @@ impl Reply<'_> {
 
 /// Gives entries to a consumer.
 struct Delivery<'a> {
-    level: u16,
     allowance: &'a mut Allowance,
     now_ms: u64,
     consumer: u32,
@@ -544,7 +532,7 @@ impl Delivery<'_> {
             let before = reply.whole_len();
             reply.claimed_entry(&entry, self.now_ms - pending.delivered_ms, pending.deliveries);
             self.allowance.count_claim(log, pending.id, reply.whole_len() - before);
-            self.set_pending(group, pending.id, Pending::one_more(pending.deliveries, self.level));
+            self.set_pending(group, pending.id, Pending::one_more(pending.deliveries));
             len += 1;
         }
         let start = group.last_id.next();
@@ -599,7 +587,7 @@ impl Delivery<'_> {
                     if let Some(pending) = group.pending(id) {
                         group.set_pending(Pending {
                             delivered_ms: self.now_ms,
-                            deliveries: Pending::one_more(pending.deliveries, self.level),
+                            deliveries: Pending::one_more(pending.deliveries),
                             ..pending
                         });
                     }

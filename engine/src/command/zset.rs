@@ -249,7 +249,7 @@ fn zscan(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let cursor = cursor_arg(args[2])?;
     let search = Search::new(&mut ctx.keys);
     let by_content = ctx.keys.clock().shows_content_only();
-    let count_max = Scratch::of_picks(&mut ctx.keys).elements_max();
+    let count_max = Scratch::of_command(&mut ctx.keys).elements_max();
     let Some(zset) = ctx.keys.zset(args[1])? else {
         ctx.scan_header(0, 0);
         return Ok(());

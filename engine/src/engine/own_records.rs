@@ -36,7 +36,7 @@ impl Engine {
             }
             RecordOp::SetLimits => {
                 if let Some(limits) = EngineLimits::from_bytes(body) {
-                    self.cfg.limits = limits.at_level(self.space.level);
+                    self.cfg.limits = limits;
                 }
             }
             RecordOp::Unblock => {
@@ -108,12 +108,12 @@ impl Engine {
 
     /// What an Expire, Evict or ExpireFields record is to say for this key or field: a long name is abbreviated.
     pub fn name_for_log<'a>(&self, name: &'a [u8]) -> Cow<'a, [u8]> {
-        abbreviate(self.space.level, self.space.seed(), name)
+        abbreviate(self.space.seed(), name)
     }
 
     /// The keys that such a record means by `logged`.
     fn keys_meant<'a>(&self, header: &RecordHeader, logged: &'a [u8]) -> Names<'a> {
-        let Some(long) = Abbreviation::parse(self.space.level, self.space.seed(), logged) else {
+        let Some(long) = Abbreviation::parse(self.space.seed(), logged) else {
             return SmallVec::from([Cow::Borrowed(logged)]);
         };
         let keys = self.space.dbs[usize::from(header.db)].slot(header.slot.index());
@@ -129,7 +129,7 @@ impl Engine {
         }
         let clock =
             Clock { now_ms: self.time_ms, applied_ms: self.time_ms, apply: true, script: false };
-        let only_volatile = header.tag == EVICT_VOLATILE && self.space.level >= 12;
+        let only_volatile = header.tag == EVICT_VOLATILE;
         let keys: Names<'_> = keys.iter().flat_map(|key| self.keys_meant(header, key)).collect();
         for key in &keys {
             let mut view = self.space.keys(header.db, clock);

@@ -130,7 +130,7 @@ impl Engine {
             out.extend_from_slice(&index.to_le_bytes());
             out.extend_from_slice(&version.to_le_bytes());
         }
-        if deadline_ms < u64::MAX && self.space.level >= 10 {
+        if deadline_ms < u64::MAX {
             out.extend_from_slice(&Watch::DEADLINE.to_le_bytes());
             out.extend_from_slice(&deadline_ms.to_le_bytes());
         }

@@ -62,11 +62,7 @@ impl Engine {
                 AnswerStatus::Gap
             }
             // The lane's first write is still to come: it met a frozen slot, or another primary.
-            Admission::SessionExpired
-                if first_unacked == 1
-                    && self.space.level >= 2
-                    && !self.lanes.is_retired(worker) =>
-            {
+            Admission::SessionExpired if first_unacked == 1 && !self.lanes.is_retired(worker) => {
                 out.buf.extend_from_slice(&first_unacked.to_le_bytes());
                 AnswerStatus::Gap
             }
@@ -117,7 +113,7 @@ impl Engine {
             && parse_array(body, &mut args).is_ok()
             && (args.first().and_then(|name| command::lookup(name, self.space.level)))
                 .is_some_and(|command| command.needs_memory(&args, &self.space.scripting));
-        self.space.level >= 10 && (needs_memory || crate::may_run_script(header.op, body))
+        needs_memory || crate::may_run_script(header.op, body)
     }
 
     /// Answers a command of a backlog that the log puts off, unless its lane has an answer.
@@ -129,13 +125,13 @@ impl Engine {
         out: &mut Outcomes,
     ) {
         self.time_ms = batch.time_ms;
-        self.space.enter_level(batch.level);
+        self.space.level = batch.level;
         // Also behind a gap: only this answer lets a worker drop what its client has left.
         let is_new = header.seq >= self.lanes.next(header.slot, header.worker).unwrap_or(1);
-        if !is_new && self.space.level >= 12 {
+        if !is_new {
             // Its body is not looked at. It may be a suspended wait, which takes what has come meanwhile.
             self.apply(batch, index, header, &[], out);
-        } else if is_new || self.admit(header, out) {
+        } else {
             answer_busy(header, out);
         }
     }
@@ -219,9 +215,9 @@ impl Engine {
             request,
             command,
         };
-        let Keyspace { waiters, growth, level, .. } = &mut self.space;
-        if *level >= 22 && !waiters.has_room_for(&waiter, growth.room())
-            || growth.tolerate(waiter.counted(), *level).is_err()
+        let Keyspace { waiters, growth, .. } = &mut self.space;
+        if !waiters.has_room_for(&waiter, growth.room())
+            || growth.tolerate(waiter.counted()).is_err()
         {
             Reply::new(&mut out.buf, place.resp3).error(OUT_OF_MEMORY);
             self.lanes.keep(slot, worker, Kept::from_bytes(&out.buf[start..]));
@@ -267,7 +263,7 @@ impl Engine {
             return None;
         }
         // As a read it leaves due keys where they are: the state is the same whether or not it is executed.
-        let is_read = place.in_exec && self.space.level >= 11 && command.is_slow_read(args);
+        let is_read = place.in_exec && command.is_slow_read(args);
         let alike = command.replies_alike
             && !(is_read && (place.position >= ALIKE_READS_MAX || command.spec.name == "digest"));
         let queue = &mut self.space.scripting.queue;
@@ -278,7 +274,7 @@ impl Engine {
             return None;
         }
         self.commands += 1;
-        let rng = Rng::new(place.seed, place.index, place.position).at_level(self.space.level);
+        let rng = Rng::new(place.seed, place.index, place.position);
         let now_ms = self.time_ms;
         self.space.read_scratch =
             if is_optional { self.holding.bounds.operands } else { Scratch::ANY };
@@ -298,9 +294,7 @@ impl Engine {
         command.run(&mut ctx, args);
         self.holding.skipped += ctx.reply.skipped();
         let (len, blocked) = (ctx.reply.len(), ctx.blocked);
-        if self.space.level >= 5 {
-            self.space.scripting.queue.replied(len, alike);
-        }
+        self.space.scripting.queue.replied(len, alike);
         blocked
     }
 
@@ -330,7 +324,7 @@ impl Engine {
     /// Whether a transaction with this first command is an import's, and its mark has gone on: see [`IMPORT_MARK`].
     fn is_overtaken(&self, db: u16, first: &[&[u8]]) -> bool {
         let &[b"SET", key, _, b"IFEQ", expected] = first else { return false };
-        if self.space.level < 31 || !key.starts_with(IMPORT_MARK.as_bytes()) {
+        if !key.starts_with(IMPORT_MARK.as_bytes()) {
             return false;
         }
         let keys = self.space.dbs[usize::from(db)].slot(Slot::of_key(key).index());
@@ -351,7 +345,7 @@ impl Engine {
     ) -> Option<()> {
         let (exec, start) = (ExecBody::parse(body)?, out.len());
         let unchanged = exec.watches.iter().all(|&(index, version)| match index {
-            Watch::DEADLINE if self.space.level >= 10 => self.time_ms < version,
+            Watch::DEADLINE => self.time_ms < version,
             _ => self.space.holds(Watch { index, version }),
         });
         let mut reply = Reply::new(out, place.resp3);
@@ -370,14 +364,13 @@ impl Engine {
                 ["EVAL", "EVALSHA"].iter().any(|it| command::is_option(name, it))
             })
         };
-        if !self.space.growth.allow_overdraft(self.space.level)
-            && exec.commands.iter().any(is_script)
+        if !self.space.growth.allow_overdraft() && exec.commands.iter().any(is_script)
             || self.takes_too_much(place.db, &exec)
         {
             reply.error(&format!("EXECABORT Transaction discarded because of: {OUT_OF_MEMORY}"));
             return Some(());
         }
-        if self.space.level >= 11 && self.repeats_too_much(place.db, &exec) {
+        if self.repeats_too_much(place.db, &exec) {
             reply.error(REPEATS_TOO_MUCH);
             return Some(());
         }
@@ -438,7 +431,7 @@ impl Engine {
 
     /// Nor is what may run out of memory half-way for its [`overhead`](crate::overhead).
     fn takes_too_much(&mut self, db: u16, exec: &ExecBody<'_>) -> bool {
-        let room = self.space.growth.room_for_overhead(self.space.level);
+        let room = self.space.growth.room_for_overhead();
         if exec.commands.iter().map(|args| Estimate::at_worst(args.len())).sum::<usize>() <= room {
             return false;
         }

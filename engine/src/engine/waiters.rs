@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 struct Turn {
     seed: u64,
     index: u32,
-    /// Bytes of their replies. Below level 25, beyond the longest reply the others get an error: any number of them may read one long entry.
+    /// Bytes of their replies. Beyond the longest reply the others get an error: any number of them may read one long entry.
     replied: usize,
     /// See [`crate::blocking::Waiters::claims_left`].
     claims_left: Option<usize>,
@@ -25,7 +25,7 @@ struct Turn {
     looks: usize,
 }
 
-/// Beyond so many, from level 28 on, waiters are left over. An element that moves to and fro has all of its lists' looked at each time.
+/// Beyond so many waiters are left over. An element that moves to and fro has all of its lists' looked at each time.
 const LOOKS_MAX: usize = 2_000_000;
 /// Of a command that is run again.
 const BYTES_PER_LOOK: usize = 32;
@@ -61,9 +61,7 @@ impl Engine {
         };
         let seq = u64::from_le_bytes(*seq);
         let name = WaiterName { worker, slot, seq };
-        if *reason == UnblockReason::Suspended as u8
-            && self.space.level >= UnblockReason::SUSPENDED_LEVEL
-        {
+        if *reason == UnblockReason::Suspended as u8 {
             if let Some(tag) = body[9..].first_chunk() {
                 self.space.waiters.suspend(name, u64::from_le_bytes(*tag));
             }
@@ -76,11 +74,7 @@ impl Engine {
                 let is_due = |at: Option<u64>| at.is_some_and(|at| at <= self.time_ms);
                 let over = request.is_some_and(|request| request.is_over(self.time_ms));
                 if !over && is_due(request.and_then(|request| request.look_again_ms)) {
-                    if self.space.level < 22 {
-                        self.space.waiters.look_again(order);
-                    } else {
-                        self.look_again_with_others(order, name);
-                    }
+                    self.look_again_with_others(order, name);
                 }
                 if over { self.space.waiters.remove(order) } else { None }
             }
@@ -109,7 +103,7 @@ impl Engine {
         /// What it is worth to look how long a node is.
         const NODE_BYTES: usize = 16;
         // A pending entry that was deleted is looked up once, and counts as no claim.
-        let pending_bytes = if self.space.level >= 23 { 64 } else { 0 };
+        let pending_bytes = 64;
         let clock =
             Clock { now_ms: self.time_ms, applied_ms: self.time_ms, apply: true, script: false };
         // About what they go through, by content alone: a look-up takes one node.
@@ -148,8 +142,7 @@ impl Engine {
         position: &mut u32,
         out: &mut Outcomes,
     ) {
-        let is_bounded = self.space.level >= 23;
-        let claims_left = is_bounded.then_some(CLAIMED_BYTES_MAX);
+        let claims_left = Some(CLAIMED_BYTES_MAX);
         let turn = &mut Turn { seed, index, replied: 0, claims_left, looks: 0 };
         for db in self.space.waiters.take_replaced() {
             self.serve_database(db, turn, position, out);
@@ -206,10 +199,7 @@ impl Engine {
             if looked_at.replace(*position) != Some(*position) {
                 kind = self.kind_of(place);
             }
-            if !in_vain.contains(&order)
-                && self.serve(order, kind, turn, position, out)
-                && self.space.level >= 4
-            {
+            if !in_vain.contains(&order) && self.serve(order, kind, turn, position, out) {
                 in_vain.insert(order);
             }
         }
@@ -256,15 +246,13 @@ impl Engine {
         if waiter.suspended || (Some(wanted) != kind && wanted != BlockKind::StreamGroup) {
             return false;
         }
-        if self.space.level >= 25 {
-            // It would take its element, and its reply might not be held.
-            let is_late = turn.looks > LOOKS_MAX && self.space.level >= 28;
-            if is_late || !self.space.scripting.queue.may_serve() {
-                self.space.waiters.leave_over(order);
-                return true;
-            }
-            self.holding.begin_record(out.buf.len());
+        // It would take its element, and its reply might not be held.
+        let is_late = turn.looks > LOOKS_MAX;
+        if is_late || !self.space.scripting.queue.may_serve() {
+            self.space.waiters.leave_over(order);
+            return true;
         }
+        self.holding.begin_record(out.buf.len());
         let waiter = waiter.clone();
         *position += 1;
         let place = Place {
@@ -279,16 +267,14 @@ impl Engine {
         };
         let (start, memory) = (out.buf.len(), self.space.memory_of(waiter.db));
         self.holding.begin_reply(start);
-        if turn.replied > REPLY_BYTES_MAX && self.space.level >= 5 {
+        if turn.replied > REPLY_BYTES_MAX {
             Reply::new(&mut out.buf, waiter.resp3).error(TOO_LONG);
         } else if let Some(request) = self.run_again(place, &waiter, turn, out) {
             if request.look_again_ms != waiter.request.look_again_ms {
                 self.space.waiters.set_look_again(order, request.look_again_ms);
             }
             out.buf.truncate(start);
-            if wanted == BlockKind::List || self.space.level >= 32 {
-                turn.looks += waiter.counted() / BYTES_PER_LOOK;
-            }
+            turn.looks += waiter.counted() / BYTES_PER_LOOK;
             return matches!(wanted, BlockKind::Stream | BlockKind::StreamGroup);
         }
         let len = out.buf.len() - start + self.holding.skipped;

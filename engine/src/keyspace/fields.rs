@@ -83,7 +83,7 @@ const DUE_BYTES_MAX: usize = 1 << 20;
 /// A field whose name is longer together with its key's fits into no log entry. It stays, and reads do not see it.
 const PAIR_BYTES_MAX: usize = 768 << 20;
 
-/// A name is copied and hashed again for each deadline, and below level 18 logged. After one of this length or more, such names are passed over for a
+/// A name is copied and hashed again for each deadline. After one of this length or more, such names are passed over for a
 /// second for each time that it has this length.
 const LONG_NAME_BYTES: usize = 1 << 20;
 
@@ -145,11 +145,9 @@ impl Keyspace {
 }
 
 impl Keys<'_> {
-    /// Deletes those of a command's fields that are due; `true` if any was. Below level 28 a name that is as long as
-    /// an abbreviation is taken for one.
+    /// Deletes those of a command's fields that are due; `true` if any was.
     pub(crate) fn forget_due(&mut self, key: &[u8], fields: &[&[u8]]) -> bool {
-        let are_abbreviated = self.space.level < 28;
-        self.forget_named(key, fields, are_abbreviated)
+        self.forget_named(key, fields, false)
     }
 
     /// The same for fields that are named as in a record of the shard's own, if they `are_abbreviated`.
@@ -159,7 +157,7 @@ impl Keys<'_> {
         fields: &[&[u8]],
         are_abbreviated: bool,
     ) -> bool {
-        let (now_ms, level, seed) = (self.clock.now_ms, self.space.level, self.space.seed);
+        let (now_ms, seed) = (self.clock.now_ms, self.space.seed);
         let Ok(Some(hash)) = self.hash_mut(key) else { return false };
         if !hash.is_dated() {
             return false;
@@ -173,7 +171,7 @@ impl Keys<'_> {
             }
         };
         for field in fields {
-            match Abbreviation::parse(level, seed, field).filter(|_| are_abbreviated) {
+            match Abbreviation::parse(seed, field).filter(|_| are_abbreviated) {
                 Some(long) => hash.fields_meant_by(&long).iter().for_each(|it| forget(hash, it)),
                 None => forget(hash, field),
             }

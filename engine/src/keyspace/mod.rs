@@ -168,7 +168,7 @@ impl Keyspace {
             cardinalities: Cardinalities::default(),
             long_names_at_ms: 0,
             clock_ahead_ms: 0,
-            level: level::FIRST,
+            level: level::LEVEL_MIN,
             growth: Growth::default(),
             swelling: Default::default(),
         }
@@ -235,20 +235,6 @@ impl Keyspace {
         let keys = self.dbs.get(usize::from(db)).and_then(|db| db.slot(slot.index()));
         if let Some(keys) = keys {
             keys.entries.prefetch_entry(hash);
-        }
-    }
-
-    /// A record of this behaviour level comes.
-    #[inline]
-    pub(crate) fn enter_level(&mut self, level: u16) {
-        let former = std::mem::replace(&mut self.level, level);
-        // Until then replicas may have counted differently.
-        if former < 10 && level >= 10 {
-            self.growth.taken = 0;
-        }
-        // A new primary may not have heard of the rise yet. Its entries leave the second counters alone.
-        if former >= versions::PAIRS_LEVEL && level < versions::PAIRS_LEVEL {
-            self.add_to_all_versions(1);
         }
     }
 
@@ -481,7 +467,7 @@ impl Keyspace {
         if let Some(checkpoint) = &mut self.checkpoint {
             checkpoint.settle(&self.dbs);
         }
-        self.waiters.database_flushed(db, self.level);
+        self.waiters.database_flushed(db);
         let data = std::mem::take(&mut self.dbs[usize::from(db)]);
         let data = match &mut self.checkpoint {
             Some(checkpoint) => checkpoint.detach(db, data),

@@ -10,8 +10,6 @@ use crate::lookahead::prefetch;
 use holdfast_proto::frame::Watch;
 
 pub(crate) const WATCH_COUNTERS: usize = 1 << 16;
-/// Below it keys have only their first counter.
-pub(super) const PAIRS_LEVEL: u16 = 30;
 /// More changes than can be lost at once.
 const VERSIONS_LOST_MAX: u64 = 1 << 40;
 
@@ -60,10 +58,8 @@ impl Keyspace {
         let counters = Counters::of(db, hash);
         let first = &mut self.versions[counters.first()];
         *first = first.wrapping_add(1);
-        if self.level >= PAIRS_LEVEL {
-            let second = &mut self.versions[counters.second()];
-            *second = second.wrapping_add(1);
-        }
+        let second = &mut self.versions[counters.second()];
+        *second = second.wrapping_add(1);
     }
 
     /// A number that changes whenever the key does, and with some others.
@@ -74,9 +70,6 @@ impl Keyspace {
     pub(crate) fn watch(&self, db: u16, key: &[u8]) -> Watch {
         let counters = Counters::of(db, hash::hash(self.seed, key));
         let first = self.versions[counters.first()];
-        if self.level < PAIRS_LEVEL {
-            return Watch { index: counters.first() as u32, version: first };
-        }
         let second = self.versions[counters.second()];
         let version = u64::from(shortened(first)) | u64::from(shortened(second)) << 32;
         Watch { index: counters.0, version }
@@ -84,13 +77,13 @@ impl Keyspace {
 
     /// Whether the key for which [`Self::watch`] gave this is surely unchanged.
     pub(crate) fn holds(&self, Watch { index, version }: Watch) -> bool {
+        // The release ea595525 names one counter for a key that is watched before its shard has applied any entry.
         if let Some(only) = self.versions.get(index as usize) {
             return *only == version;
         }
         let counters = Counters(index);
-        self.level >= PAIRS_LEVEL
-            && (shortened(self.versions[counters.first()]) == version as u32
-                || shortened(self.versions[counters.second()]) == (version >> 32) as u32)
+        shortened(self.versions[counters.first()]) == version as u32
+            || shortened(self.versions[counters.second()]) == (version >> 32) as u32
     }
 
     pub(crate) fn versions(&self) -> &[u64] {

@@ -68,11 +68,6 @@ impl Keys<'_> {
         self.clock.now_ms
     }
 
-    /// See [`crate::level`].
-    pub(crate) fn level(&self) -> u16 {
-        self.space.level
-    }
-
     /// How far ahead of the shard's time the clock is that people read.
     pub(crate) fn clock_ahead_ms(&self) -> i64 {
         self.space.clock_ahead_ms
@@ -233,7 +228,7 @@ impl Keys<'_> {
     /// Notes that so many bytes were read or copied for a script beside its arguments and its reply.
     pub(crate) fn charge_bytes(&mut self, bytes: usize) {
         const BYTES_PER_ELEMENT: usize = 64;
-        if self.clock.script && self.level() >= 7 {
+        if self.clock.script {
             self.space.charged += bytes / BYTES_PER_ELEMENT;
         }
     }

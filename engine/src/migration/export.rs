@@ -151,7 +151,7 @@ impl Export {
             long_names_bytes: 0,
             withdrawn: (0, 0),
             scripts: BTreeSet::new(),
-            writer: Writer::new(space.clock_ahead_ms, space.level),
+            writer: Writer::new(space.clock_ahead_ms),
             taken: 0,
             offset: 0,
             first_pass: None,

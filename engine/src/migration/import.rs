@@ -13,13 +13,9 @@ use crate::script::{Function, Libraries};
 use crate::table::Keyed;
 use holdfast_proto::ids::WorkerId;
 use holdfast_proto::v1;
-use std::collections::BTreeMap;
 
 /// Beyond this one of the shards has not noticed yet that the clock was set: times to live would change.
 const CLOCKS_APART_MAX_MS: u64 = 5_000;
-
-/// From this length on an item is dropped when the next one about its key begins.
-const LARGE_ITEM_BYTES: usize = 64 * 1024;
 
 /// What has come of a stream.
 pub(super) struct Import {
@@ -30,8 +26,7 @@ pub(super) struct Import {
     pub(super) stream: Vec<u8>,
     /// Of all that came.
     pub(super) len: u64,
-    /// `None` if it began below [`staged::LEVEL`]: they are among the `items`.
-    pub(super) keys: Option<StagedKeys>,
+    pub(super) keys: StagedKeys,
     /// The key of the item that is not whole yet has left `keys`.
     has_made_way: bool,
     pub(super) crc: crc32fast::Hasher,
@@ -40,36 +35,21 @@ pub(super) struct Import {
     /// Read while it comes: so nothing can be wrong with it, and little is left to do, when it is installed.
     items: Vec<Item>,
     read: usize,
-    /// The places of large keys among them, by database and checksum of the name: that may be longer than the value.
-    large: BTreeMap<(u16, u32), usize>,
 }
 
 impl Import {
-    pub(super) fn new(of: Move, clock_ahead_ms: i64, keys: Option<StagedKeys>) -> Self {
-        let (stream, len, has_made_way, crc, sealed, items, read, large) = Default::default();
-        Self {
-            of,
-            clock_ahead_ms,
-            stream,
-            len,
-            keys,
-            has_made_way,
-            crc,
-            sealed,
-            items,
-            read,
-            large,
-        }
+    pub(super) fn new(of: Move, clock_ahead_ms: i64, keys: StagedKeys) -> Self {
+        let (stream, len, has_made_way, crc, sealed, items, read) = Default::default();
+        Self { of, clock_ahead_ms, stream, len, keys, has_made_way, crc, sealed, items, read }
     }
 
     pub(super) fn append(&mut self, data: &[u8], cfg: &EngineConfig) -> Result<(), LoadError> {
         self.stream.extend_from_slice(data);
         self.len += data.len() as u64;
         self.crc.update(data);
-        let Some(keys) = &mut self.keys else { return self.read_in_order(cfg) };
         let mut at = self.read;
         while let Some((item, len)) = stream::read(&self.stream[at..], cfg, self.clock_ahead_ms)? {
-            if let Some(other) = keys.take(item) {
+            if let Some(other) = self.keys.take(item) {
                 self.items.push(other);
                 self.stream.copy_within(at..at + len, self.read);
                 self.read += len;
@@ -84,42 +64,15 @@ impl Import {
         if !self.has_made_way
             && let Some((db, key)) = stream::name(&self.stream[self.read..], cfg)
         {
-            keys.remove(db, &key);
+            self.keys.remove(db, &key);
             self.has_made_way = true;
         }
         Ok(())
     }
 
-    fn read_in_order(&mut self, cfg: &EngineConfig) -> Result<(), LoadError> {
-        loop {
-            let rest = &self.stream[self.read..];
-            if !self.large.is_empty()
-                && let Some(name) = stream::name(rest, cfg)
-                && let Some(place) = self.large.remove(&(name.0, crc32fast::hash(&name.1)))
-                && matches!(&self.items[place], Item::Key(_, entry) if *entry.key() == *name.1)
-            {
-                // Installing it counts as a change of the key all the same.
-                self.items[place] = Item::Deleted(name.0, name.1);
-            }
-            let Some((item, len)) = stream::read(rest, cfg, self.clock_ahead_ms)? else {
-                return Ok(());
-            };
-            if let Item::Key(db, entry) = &item
-                && len >= LARGE_ITEM_BYTES + entry.key().len()
-            {
-                self.large.insert((*db, crc32fast::hash(entry.key())), self.items.len());
-            }
-            self.items.push(item);
-            self.read += len;
-        }
-    }
-
     #[cfg(test)]
     pub(super) fn values(&self) -> impl Iterator<Item = &crate::entry::Entry> {
-        let in_order = self.items.iter();
-        in_order
-            .filter_map(|item| if let Item::Key(_, it) = item { Some(it) } else { None })
-            .chain(self.keys.iter().flat_map(StagedKeys::iter).map(|(_, entry)| entry))
+        self.keys.iter().map(|(_, entry)| entry)
     }
 }
 
@@ -127,7 +80,7 @@ impl Engine {
     /// About what is staged. [`Engine::memory_used`] does not count it.
     pub fn staged_bytes(&self) -> usize {
         let Some(import) = &self.migration.import else { return 0 };
-        import.stream.len() + import.keys.as_ref().map_or(0, StagedKeys::memory)
+        import.stream.len() + import.keys.memory()
     }
 
     /// Of the waiters of frozen slots.
@@ -156,8 +109,9 @@ impl Engine {
             return Err(MoveError::Early);
         }
         let of = Move::of(step);
-        let keys = (self.space.level >= staged::LEVEL).then(StagedKeys::default);
-        self.migration.import.get_or_insert_with(|| Import::new(of, ahead_ms, keys));
+        self.migration
+            .import
+            .get_or_insert_with(|| Import::new(of, ahead_ms, StagedKeys::default()));
         // Once it is sealed the move may be committed: no piece that comes twice may cost what is staged.
         let import = self.migration.import.take_if(|import| {
             let is_next = !import.sealed && import.len == piece.offset;
@@ -176,7 +130,7 @@ impl Engine {
 
     pub(super) fn install(&mut self, import: Import, out: &mut Outcomes) {
         let clock_set_ms = self.space.clock_ahead_ms - import.clock_ahead_ms;
-        for item in import.keys.into_iter().flat_map(StagedKeys::into_items).chain(import.items) {
+        for item in import.keys.into_items().chain(import.items) {
             match item {
                 Item::Key(db, mut entry) => {
                     if let Some(at) = entry.expire_at().filter(|at| at.is_moment()) {

@@ -21,7 +21,7 @@ pub use gate::Gate;
 
 use crate::blocking::Waiter;
 use crate::keyspace::{Db, Keyspace};
-use holdfast_proto::migration::{RULES_LEVEL, SlotSet, slots};
+use holdfast_proto::migration::{SlotSet, slots};
 use holdfast_proto::placement::Placement;
 use holdfast_proto::slot::Slot;
 use holdfast_proto::v1;
@@ -30,8 +30,6 @@ use import::Import;
 /// Why a step of a move was not taken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MoveError {
-    #[error("the shard has not reached the behaviour level at which slots move")]
-    Level,
     #[error("the shard has seen other moves than the step assumes")]
     Stale,
     #[error("the copy was interrupted by a restart, a large flush, SWAPDB or a clock that was set")]
@@ -55,7 +53,7 @@ pub(crate) struct Migration {
     settled: u64,
     frozen: Option<Frozen>,
     import: Option<Import>,
-    /// The co-location rules by which keys were last frozen or given away; `None` before level 9.
+    /// The co-location rules by which keys were last frozen or given away; `None` if none ever were.
     rules: Option<Placement>,
 }
 
@@ -151,12 +149,6 @@ impl Selection {
 }
 
 impl Migration {
-    fn note_rules(&mut self, level: u16, of: &Selection) {
-        if level >= RULES_LEVEL {
-            self.rules = Some(of.rules.clone());
-        }
-    }
-
     /// Whether a step belongs to a move that may still be under way.
     fn check(&self, step: &v1::MoveStep) -> Result<(), MoveError> {
         let current = step.id > self.settled && step.slots_epoch == self.epoch;

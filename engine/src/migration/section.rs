@@ -14,7 +14,7 @@ use holdfast_proto::migration::SlotSet;
 use holdfast_proto::placement::Placement;
 use holdfast_proto::v1;
 
-/// Beside the bit that says that a stream is sealed: its keys are written by themselves.
+/// Always set, beside the bit that says that a stream is sealed: its keys are written by themselves.
 const KEYS_APART: u8 = 2;
 
 impl Migration {
@@ -26,19 +26,17 @@ impl Migration {
         self.write_but_stream(out);
         if let Some(import) = &self.import {
             // With what follows in the head, or those few bytes would double the buffer.
-            let keys_bytes = import.keys.as_ref().map_or(0, StagedKeys::memory);
+            let keys_bytes = import.keys.memory();
             let bytes = (import.stream.len() + keys_bytes).min(import.len as usize);
             out.reserve(bytes + bytes / 16);
-            if let Some(keys) = &import.keys {
-                length(import.crc.clone().finalize().into(), out);
-                keys.write(out);
-            }
+            length(import.crc.clone().finalize().into(), out);
+            import.keys.write(out);
             plain_string(&import.stream, out);
         }
         self.write_rules(out);
     }
 
-    /// Last, since earlier levels have none.
+    /// Last, since there may be none.
     fn write_rules(&self, out: &mut Vec<u8>) {
         if let Some(rules) = &self.rules {
             plain_string(rules.describe().as_bytes(), out);
@@ -75,10 +73,8 @@ impl Migration {
         write_move(self.import.as_ref().map(|import| import.of), out);
         if let Some(import) = &self.import {
             length(import.clock_ahead_ms as u64, out);
-            out.push(u8::from(import.sealed) | if import.keys.is_some() { KEYS_APART } else { 0 });
-            if import.keys.is_some() {
-                length(import.len, out);
-            }
+            out.push(u8::from(import.sealed) | KEYS_APART);
+            length(import.len, out);
         }
     }
 
@@ -106,17 +102,15 @@ impl Migration {
 
 fn read_import(of: Move, input: &mut Section<'_>, cfg: &EngineConfig) -> Result<Import, LoadError> {
     let (clock_ahead_ms, flags) = (input.number()? as i64, input.0.byte()?);
-    let (mut whole, mut keys) = (None, None);
-    if flags & KEYS_APART != 0 {
-        whole = Some((input.number()?, input.number()? as u32));
-        keys = Some(StagedKeys::read(input.0.string()?, cfg)?);
+    if flags & KEYS_APART == 0 {
+        return Err(LoadError::Section);
     }
+    let (len, crc) = (input.number()?, input.number()? as u32);
+    let keys = StagedKeys::read(input.0.string()?, cfg)?;
     let mut import = Import::new(of, clock_ahead_ms, keys);
     import.sealed = flags & !KEYS_APART != 0;
     import.append(input.0.string()?, cfg)?;
-    if let Some((len, crc)) = whole {
-        (import.len, import.crc) = (len, crc32fast::Hasher::new_with_initial_len(crc, len));
-    }
+    (import.len, import.crc) = (len, crc32fast::Hasher::new_with_initial_len(crc, len));
     Ok(import)
 }
 

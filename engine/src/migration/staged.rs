@@ -10,9 +10,6 @@ use std::borrow::Borrow;
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Below this level a target keeps the whole stream, and what later items replace: six times the slots, or far more.
-pub(super) const LEVEL: u16 = 33;
-
 struct ByName(Entry);
 
 impl Borrow<[u8]> for ByName {
@@ -88,7 +85,7 @@ impl StagedKeys {
 
     /// A string of items, with the times of this shard.
     pub(super) fn write(&self, out: &mut Vec<u8>) {
-        let (start, mut writer) = (out.len(), Writer::new(0, LEVEL));
+        let (start, mut writer) = (out.len(), Writer::new(0));
         writer.bytes = std::mem::take(out);
         self.iter().for_each(|(db, entry)| writer.key(db, entry));
         *out = writer.bytes;

@@ -8,7 +8,7 @@ use crate::reply::Reply;
 use crate::table::Keyed;
 use holdfast_proto::command;
 use holdfast_proto::frame::AnswerStatus;
-use holdfast_proto::migration::{self, CROSSSLOT, OUTDATED, RULES_LEVEL, SlotSet};
+use holdfast_proto::migration::{self, CROSSSLOT, OUTDATED, SlotSet};
 use holdfast_proto::resp::parse_array;
 use holdfast_proto::v1;
 use holdfast_proto::v1::move_step::Action;
@@ -17,9 +17,6 @@ use smallvec::SmallVec;
 
 impl Engine {
     pub(crate) fn take_step(&mut self, body: &[u8], out: &mut Outcomes) -> Result<(), MoveError> {
-        if self.space.level < migration::LEVEL {
-            return Err(MoveError::Level);
-        }
         let step = v1::MoveStep::decode(body).map_err(|_| MoveError::Malformed)?;
         match &step.action {
             Some(Action::Stage(piece)) => self.stage(&step, piece),
@@ -42,8 +39,8 @@ impl Engine {
         for waiter in torn {
             // As the command would be answered if it came after the move. But its keys may stay together: its lane is
             // elsewhere only because the rules have changed while it waited.
-            let has_parted = self.space.level < RULES_LEVEL
-                || leaving(&waiter, &selection)[1..].windows(2).any(|pair| pair[0] != pair[1]);
+            let has_parted =
+                leaving(&waiter, &selection)[1..].windows(2).any(|pair| pair[0] != pair[1]);
             let start = out.buf.len();
             Reply::new(&mut out.buf, waiter.resp3).error(if has_parted {
                 CROSSSLOT
@@ -54,7 +51,7 @@ impl Engine {
         }
         // The target does not know who tracks these keys.
         self.space.effects.all_changed();
-        self.migration.note_rules(self.space.level, &selection);
+        self.migration.rules = Some(selection.rules.clone());
         self.migration.frozen = Some(Frozen::new(of, self.time_ms, waiters));
         Ok(())
     }
@@ -126,7 +123,7 @@ impl Engine {
     }
 
     fn release(&mut self, lost: &Selection) {
-        self.migration.note_rules(self.space.level, lost);
+        self.migration.rules = Some(lost.rules.clone());
         self.drop_keys(lost);
         lost.slots.iter().for_each(|slot| self.lanes.move_out(slot));
     }
@@ -153,15 +150,11 @@ impl Engine {
     pub(super) fn resume_waiting(&mut self, waiter: Waiter, out: &mut Outcomes) {
         if self.lanes.next(waiter.name.slot, waiter.name.worker).is_some() {
             // Its stream may have been evicted meanwhile, which ends it.
-            let reads_for_group =
-                waiter.request.kind == BlockKind::StreamGroup && self.space.level >= 28;
-            if reads_for_group && self.space.level >= 32 {
+            if waiter.request.kind == BlockKind::StreamGroup {
                 // Not in this record, which a move cannot do without: what they cost together has no bound.
                 return self.space.waiters.add_left_over(waiter);
             }
-            let (db, keys) = (waiter.db, reads_for_group.then(|| waiter.request.keys.clone()));
-            self.space.waiters.add(waiter);
-            return keys.iter().flatten().for_each(|key| self.space.waiters.key_changed(db, key));
+            return self.space.waiters.add(waiter);
         }
         out.finish(waiter.name.worker, waiter.tag, AnswerStatus::SessionExpired, out.buf.len());
     }

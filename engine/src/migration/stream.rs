@@ -29,7 +29,7 @@ const NEVER: u8 = 0;
 const AFTER: u8 = 1;
 const MOMENT: u8 = 2;
 
-/// From level 25 on, before a kind of value that does not say so itself.
+/// Before a kind of value that does not say so itself.
 const PACKED: u8 = 0xff;
 
 /// An item as the target keeps it.
@@ -52,16 +52,15 @@ pub(super) struct Writer {
     /// Of the keys that were written, as the shard holds them.
     pub(super) keys_memory: usize,
     strings: StringWriter,
-    level: u16,
     /// For the long replies of all lanes: the target holds them twice, and cannot give them up before the end.
     kept_room: usize,
 }
 
 impl Writer {
-    pub(super) fn new(clock_ahead_ms: i64, level: u16) -> Self {
+    pub(super) fn new(clock_ahead_ms: i64) -> Self {
         let mut strings = StringWriter::plain();
         strings.clock_ahead_ms = clock_ahead_ms;
-        Self { bytes: Vec::new(), keys_memory: 0, strings, level, kept_room: KEPT_BYTES_MAX }
+        Self { bytes: Vec::new(), keys_memory: 0, strings, kept_room: KEPT_BYTES_MAX }
     }
 
     fn item(&mut self, kind: u8, write: impl FnOnce(&mut Vec<u8>, &mut StringWriter)) {
@@ -75,7 +74,7 @@ impl Writer {
 
     pub(super) fn key(&mut self, db: u16, entry: &Entry) {
         self.keys_memory += entry.own_memory() + entry.accounted();
-        let marks = self.level >= 25 && rdb::value::is_hidden_packed(entry.value());
+        let marks = rdb::value::is_hidden_packed(entry.value());
         self.item(KEY, |out, strings| {
             length(db.into(), out);
             plain_string(entry.key(), out);

@@ -29,7 +29,6 @@ fn step(action: Action) -> v1::MoveStep {
 struct Shard {
     engine: Engine,
     time_ms: u64,
-    level: u16,
     db: u16,
     out: Outcomes,
 }
@@ -37,7 +36,7 @@ struct Shard {
 impl Shard {
     fn new(hash_seed: u64) -> Self {
         let engine = Engine::new(EngineConfig { hash_seed, ..EngineConfig::default() });
-        Self { engine, time_ms: 1_700_000_000_000, level: LEVEL, db: 0, out: Outcomes::new() }
+        Self { engine, time_ms: 1_700_000_000_000, db: 0, out: Outcomes::new() }
     }
 
     fn apply(&mut self, op: RecordOp, worker: WorkerId, slot: Slot, body: &[u8]) {
@@ -55,7 +54,7 @@ impl Shard {
             body_len: 0,
         };
         let batch =
-            BatchHeader { level: self.level, count: 1, time_ms: self.time_ms, seed: 1, grow_to: 0 };
+            BatchHeader { level: LEVEL, count: 1, time_ms: self.time_ms, seed: 1, grow_to: 0 };
         self.out.clear();
         self.engine.apply(&batch, 0, &header, body, &mut self.out);
     }
@@ -418,8 +417,6 @@ fn long_names_are_held_once_by_the_target_and_the_source() {
 #[test]
 fn names_that_come_and_go_do_not_travel() {
     let mut pair = Pair::with(&["SET {m}a 1"]);
-    // It keeps all that comes.
-    pair.target.level = 32;
     pair.copy();
     pair.write(&["SADD {m}brief 1", "SREM {m}brief 1", "HDEL {m}brief f"]);
     pair.write(&["SET {m}brief2 1", "DEL {m}brief2 {m}brief3"]);
@@ -512,31 +509,26 @@ fn a_large_value_that_keeps_changing_travels_twice_and_is_held_once() {
 
 #[test]
 fn small_keys_that_are_sent_again_and_again_are_held_once() {
-    for (level, times) in [(32, 3), (LEVEL, 1)] {
-        let mut pair = Pair::with(&[]);
-        (pair.target.level, pair.piece_len) = (level, 7000);
-        let fill = |pair: &mut Pair, with: &str| {
-            (0..100)
-                .for_each(|key| pair.write(&[&format!("SET {{m}}{key} {}", with.repeat(1000))]));
-        };
-        fill(&mut pair, "a");
-        while !pair.piece.caught_up {
-            pair.carry().unwrap();
-            pair.target.restart();
-            (0..100).for_each(|key| pair.write(&[&format!("EXPIRE {{m}}{key} 99")]));
-        }
-        fill(&mut pair, "b");
-        pair.write(&["DEL {m}7"]);
-        // A move ends as it has begun.
-        pair.target.level = LEVEL;
-        pair.seal().unwrap();
-        let import = pair.target.engine.migration.import.as_ref().unwrap();
-        assert_eq!((import.values().count() + 50) / 100, times);
-        assert_eq!(pair.target.engine.staged_bytes() / 99_000, times);
-        pair.commit();
-        assert_eq!(pair.target.engine.key_count(0), 99);
-        assert_eq!(pair.target.run("GETRANGE {m}0 0 1"), "$2 bb");
+    let mut pair = Pair::with(&[]);
+    pair.piece_len = 7000;
+    let fill = |pair: &mut Pair, with: &str| {
+        (0..100).for_each(|key| pair.write(&[&format!("SET {{m}}{key} {}", with.repeat(1000))]));
+    };
+    fill(&mut pair, "a");
+    while !pair.piece.caught_up {
+        pair.carry().unwrap();
+        pair.target.restart();
+        (0..100).for_each(|key| pair.write(&[&format!("EXPIRE {{m}}{key} 99")]));
     }
+    fill(&mut pair, "b");
+    pair.write(&["DEL {m}7"]);
+    pair.seal().unwrap();
+    let import = pair.target.engine.migration.import.as_ref().unwrap();
+    assert_eq!((import.values().count() + 50) / 100, 1);
+    assert_eq!(pair.target.engine.staged_bytes() / 99_000, 1);
+    pair.commit();
+    assert_eq!(pair.target.engine.key_count(0), 99);
+    assert_eq!(pair.target.run("GETRANGE {m}0 0 1"), "$2 bb");
 }
 
 #[test]

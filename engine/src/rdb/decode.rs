@@ -176,22 +176,20 @@ enum Head {
 #[derive(Clone, Copy)]
 pub(crate) struct Room {
     bytes: usize,
-    /// Or only what is unpacked counts.
-    counts_elements: bool,
 }
 
 impl Room {
-    pub(crate) const ANY: Self = Self { bytes: usize::MAX, counts_elements: false };
+    pub(crate) const ANY: Self = Self { bytes: usize::MAX };
     /// Up to so much of an element may be held twice without counting.
     const COPY_BYTES: usize = 16 << 20;
 
-    pub(crate) fn new(bytes: usize, level: u16) -> Self {
-        Self { bytes, counts_elements: level >= 22 }
+    pub(crate) fn new(bytes: usize) -> Self {
+        Self { bytes }
     }
 
     /// Before elements are made that take so much each, beside their texts.
     pub(crate) fn take_elements(&mut self, count: usize, each: usize) -> Result<(), Error> {
-        if self.counts_elements { self.take(count.saturating_mul(each)) } else { Ok(()) }
+        self.take(count.saturating_mul(each))
     }
 
     fn take(&mut self, bytes: usize) -> Result<(), Error> {
@@ -212,8 +210,6 @@ pub(crate) struct Decoder<S> {
     pub(crate) clock_ahead_ms: i64,
     /// What is read was written by an engine: a section, or a node around a long element, may be longer than any value.
     pub(crate) is_own: bool,
-    /// The behaviour level, which says what is taken.
-    pub(crate) level: u16,
     pub(crate) room: Room,
     scratch: Vec<u8>,
     digits: itoa::Buffer,
@@ -225,7 +221,6 @@ impl<S: Source> Decoder<S> {
             source,
             clock_ahead_ms: 0,
             is_own: false,
-            level: crate::LEVEL,
             room: Room::ANY,
             scratch: Vec::new(),
             digits: itoa::Buffer::new(),
@@ -293,7 +288,7 @@ impl<S: Source> Decoder<S> {
     /// The same for the value of a key, of which a field of `BITFIELD` may begin in the last byte allowed.
     /// A long one is not held twice.
     pub(crate) fn string_value(&mut self) -> Result<Cow<'_, [u8]>, Error> {
-        let len_max = STRING_LEN_MAX + if self.level < 13 { 0 } else { 8 };
+        let len_max = STRING_LEN_MAX + 8;
         let head = self.head()?;
         match head {
             Head::Length(len) if len > KEPT_LEN as u64 && !self.is_own => {
@@ -311,14 +306,13 @@ impl<S: Source> Decoder<S> {
 
     /// The same for a node of a list or stream, which may hold several of the longest strings.
     pub(crate) fn node(&mut self) -> Result<&[u8], Error> {
-        self.string_within(STRING_LEN_MAX * if self.level < 5 { 1 } else { 3 })
+        self.string_within(STRING_LEN_MAX * 3)
     }
 
     /// Such a node that is a listpack, with the back lengths that are used here.
     pub(crate) fn listpack_node(&mut self) -> Result<Cow<'_, [u8]>, Error> {
-        let may_widen = self.level >= 29;
         let node = self.node()?;
-        let widened = may_widen.then(|| packed::with_wide_back_lens(node)).flatten();
+        let widened = packed::with_wide_back_lens(node);
         Ok(widened.map_or(Cow::Borrowed(node), Cow::Owned))
     }
 

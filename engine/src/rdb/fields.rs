@@ -55,7 +55,7 @@ pub(super) fn read<S: Source>(
         _ => 0,
     };
     // Half-way there, in the year 6429, checkpoints keep it whatever is done to the clock.
-    let latest_ms = if input.is_own || input.level < 13 { LATEST_MS } else { LATEST_MS / 2 };
+    let latest_ms = if input.is_own { LATEST_MS } else { LATEST_MS / 2 };
     let ahead_ms = input.clock_ahead_ms;
     let mut reading = Reading { hash: Hash::new(), seen: Seen::new(), limits, ahead_ms, latest_ms };
     match kind {

@@ -167,12 +167,8 @@ fn a_node_may_have_the_back_lengths_of_newer_servers() {
         let node = [&total.to_le_bytes()[..], &[2, 0], &entries].concat();
         // One node, which is packed.
         let list = [&[18, 1, 2, 0x80][..], &total.to_be_bytes(), &node].concat();
-        let read = |level| {
-            let mut input = Decoder::new(super::super::decode::Slice(&list[1..]));
-            input.level = level;
-            value::read(list[0], &mut input, &EngineLimits::REDIS)
-        };
-        assert_matches!(read(29), Ok(Value::List(list)) if list.len() == 2);
-        assert!(read(28).is_err());
+        let mut input = Decoder::new(super::super::decode::Slice(&list[1..]));
+        let read = value::read(list[0], &mut input, &EngineLimits::REDIS);
+        assert_matches!(read, Ok(Value::List(list)) if list.len() == 2);
     }
 }

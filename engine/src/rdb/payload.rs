@@ -57,21 +57,20 @@ pub(crate) fn read(
     clock_ahead_ms: i64,
     limits: &EngineLimits,
 ) -> Result<Value, Error> {
-    read_at_level(payload, clock_ahead_ms, limits, crate::LEVEL, usize::MAX)
+    read_within(payload, clock_ahead_ms, limits, usize::MAX)
 }
 
-/// The same under a behaviour level. [`Error::NoRoom`] as soon as it is seen to take more than `room`.
-pub(crate) fn read_at_level(
+/// The same, but [`Error::NoRoom`] as soon as it is seen to take more than `room`.
+pub(crate) fn read_within(
     payload: &[u8],
     clock_ahead_ms: i64,
     limits: &EngineLimits,
-    level: u16,
     room: usize,
 ) -> Result<Value, Error> {
     let mut check = Check::new(payload.len());
     check.add(payload);
     let body = check.end()?;
-    body.read_from(Slice(&payload[..body.len]), clock_ahead_ms, limits, level, room)
+    body.read_from(Slice(&payload[..body.len]), clock_ahead_ms, limits, room)
 }
 
 /// Looks at the footer of a payload that may come in pieces.
@@ -116,16 +115,15 @@ pub(crate) struct Body {
 }
 
 impl Body {
-    /// As [`read_at_level`], of the payload that was checked.
+    /// As [`read_within`], of the payload that was checked.
     pub(crate) fn read(
         self,
         payload: impl Read,
         clock_ahead_ms: i64,
         limits: &EngineLimits,
-        level: u16,
         room: usize,
     ) -> Result<Value, Error> {
-        self.read_from(Part::new(payload, self.len), clock_ahead_ms, limits, level, room)
+        self.read_from(Part::new(payload, self.len), clock_ahead_ms, limits, room)
     }
 
     /// Bytes after the value are ignored, as Redis does.
@@ -134,13 +132,11 @@ impl Body {
         body: impl Source,
         clock_ahead_ms: i64,
         limits: &EngineLimits,
-        level: u16,
         room: usize,
     ) -> Result<Value, Error> {
         let mut input = Decoder::new(body);
         input.clock_ahead_ms = clock_ahead_ms;
-        input.level = level;
-        input.room = Room::new(room, level);
+        input.room = Room::new(room);
         let kind = kind::of_version(input.byte()?, self.version);
         value::read(kind, &mut input, limits)
     }

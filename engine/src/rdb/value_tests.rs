@@ -281,17 +281,14 @@ fn a_node_may_be_longer_than_a_string() {
     let mut body = vec![kind::STREAM_LISTPACKS_3, 1];
     string(&StreamId::MIN.to_bytes(), &mut body);
     super::super::encode::length(600 << 20, &mut body);
-    let read = |level| payload::read_at_level(&signed(body.clone()), 0, &REDIS, level, usize::MAX);
-    assert!(matches!(read(4), Err(Error::Corrupt(_))) && matches!(read(5), Err(Error::Truncated)));
+    assert_matches!(read_within(&body, usize::MAX), Err(Error::Truncated));
 }
 
 #[test]
 fn the_longest_string_that_bitfield_makes_is_read() {
     let mut body = vec![kind::STRING];
     super::super::encode::length((512 << 20) + 8, &mut body);
-    let read = |level| payload::read_at_level(&signed(body.clone()), 0, &REDIS, level, usize::MAX);
-    assert_matches!(read(12), Err(Error::Corrupt(_)));
-    assert_matches!(read(13), Err(Error::Truncated));
+    assert_matches!(read_within(&body, usize::MAX), Err(Error::Truncated));
 }
 
 #[test]
@@ -312,7 +309,10 @@ fn the_latest_deadline_of_a_field_outlasts_a_step_of_the_clock() {
     string(b"value", &mut body);
     let value = read_body(&body).unwrap();
     let written = payload::write(reference(&value), 5000, false);
-    let again = payload::read_at_level(&written, 5000, &REDIS, 12, usize::MAX).unwrap();
+    // As a checkpoint is read.
+    let mut input = Decoder::new(super::super::decode::Slice(&written[1..]));
+    (input.clock_ahead_ms, input.is_own) = (5000, true);
+    let again = super::read(written[0], &mut input, &REDIS).unwrap();
     assert_eq!(digest_of(&again), digest_of(&value));
 }
 
@@ -339,9 +339,9 @@ fn a_consumer_seen_at_the_latest_time_is_the_same_after_a_checkpoint() {
     assert_eq!(group.consumers().map(|it| it.active_ms).collect::<Vec<_>>(), [None]);
 }
 
-fn read_within(body: &[u8], level: u16, room: usize) -> Result<Value, Error> {
+fn read_within(body: &[u8], room: usize) -> Result<Value, Error> {
     crate::hash::enter(5);
-    payload::read_at_level(&signed(body.to_vec()), 0, &REDIS, level, room)
+    payload::read_within(&signed(body.to_vec()), 0, &REDIS, room)
 }
 
 #[test]
@@ -376,12 +376,10 @@ fn elements_without_room_are_not_made() {
         (packed(&[kind::HASH_LISTPACK_EX_PRE_GA], 3), IN_TABLE),
         (packed(&[kind::ZSET_LISTPACK], 2), IN_ORDER),
     ] {
-        let refused = read_within(&body, 22, LEN * each - 1);
+        let refused = read_within(&body, LEN * each - 1);
         assert_matches!(refused, Err(Error::NoRoom), "kind {}", body[0]);
-        for (level, room) in [(22, LEN * each), (21, 0)] {
-            let value = read_within(&body, level, room).unwrap();
-            assert_eq!(reference(&value).aggregate_len(), Some(LEN));
-        }
+        let value = read_within(&body, LEN * each).unwrap();
+        assert_eq!(reference(&value).aggregate_len(), Some(LEN));
     }
 }
 
@@ -401,7 +399,7 @@ proptest! {
     #[test]
     fn a_payload_needs_no_more_room_than_its_value_counts(value in values()) {
         let payload = payload::write(reference(&value), 0, false);
-        let room = crate::growth::of_copy(reference(&value), crate::LEVEL, &BIG) + 1024;
-        prop_assert!(payload::read_at_level(&payload, 0, &BIG, crate::LEVEL, room).is_ok());
+        let room = crate::growth::of_copy(reference(&value), &BIG) + 1024;
+        prop_assert!(payload::read_within(&payload, 0, &BIG, room).is_ok());
     }
 }

@@ -16,7 +16,7 @@ use tracing::Level;
 const CALL_COST: u64 = 100;
 /// Each argument: it is converted, hashed and maybe stored.
 const ARGUMENT_COST: u64 = 20;
-/// From behaviour level 4 on, bytes of arguments that cost one instruction. A key is hashed twice.
+/// Bytes of arguments that cost one instruction. A key is hashed twice.
 const ARGUMENT_BYTES_PER_INSTRUCTION: u64 = 4;
 /// Reply bytes that cost one instruction.
 const REPLY_BYTES_PER_INSTRUCTION: u64 = 8;
@@ -60,7 +60,7 @@ fn caught(lua: &Lua, shared: &Shared, (error, as_table): (Value, bool)) -> mlua:
     let Value::Error(error) = error else { return Ok(error) };
     let bytes = shared.count_error(&error);
     let beyond = bytes.saturating_sub(USUAL_ERROR_BYTES) as u64;
-    shared.charge_from(7, ERROR_COST + ERROR_BYTE_COST * beyond)?;
+    shared.charge(ERROR_COST + ERROR_BYTE_COST * beyond)?;
     match raised_of(&error) {
         Raised::Reply(text) if as_table => convert::error_table(lua, &text),
         Raised::Reply(text) | Raised::Text(text) => Ok(Value::String(lua.create_string(text)?)),
@@ -238,7 +238,7 @@ fn paid_by_length<R: IntoLuaMulti>(
         let texts = args.iter().filter_map(Value::as_string);
         let bytes: u64 = texts.map(|text| text.as_bytes().len() as u64).sum();
         let cost = ARGUMENT_COST * args.len() as u64 + bytes / ARGUMENT_BYTES_PER_INSTRUCTION;
-        shared.charge_from(7, CALL_COST + cost)?;
+        shared.charge(CALL_COST + cost)?;
         function(lua, args)
     })
 }
@@ -251,13 +251,11 @@ pub(super) fn redis_table_of_load(lua: &Lua, shared: &Shared) -> mlua::Result<Ta
     redis.set("register_function", lua.create_function(register)?)?;
     add_common(lua, shared, &redis)?;
     // As in Redis, a name that is not there is an error.
-    let host = shared.clone();
     let missing =
         lua.create_function(move |lua, (_, name): (Value, Value)| -> mlua::Result<()> {
-            let len_max = if host.meter.level() >= 27 { 16 << 10 } else { usize::MAX };
             let name = lua.coerce_string(name)?.map_or_default(|name| {
                 let name = name.as_bytes();
-                String::from_utf8_lossy(&name[..name.len().min(len_max)]).into_owned()
+                String::from_utf8_lossy(&name[..name.len().min(16 << 10)]).into_owned()
             });
             let text = format!("Script attempted to access nonexistent global variable '{name}'");
             Err(error_at_caller(lua, text))
@@ -273,10 +271,10 @@ pub(super) fn redis_table_of_load(lua: &Lua, shared: &Shared) -> mlua::Result<Ta
 fn register_function(shared: &Shared, args: &MultiValue) -> mlua::Result<()> {
     const TOO_LATE: &str = "redis.register_function can only be called on FUNCTION LOAD command";
     // Only then could errors be caught, and long arguments be copied again and again.
-    if shared.meter.level() >= 7 && shared.host().registering.is_none() {
+    if shared.host().registering.is_none() {
         return Err(reply_error(TOO_LATE));
     }
-    shared.charge_from(7, CALL_COST)?;
+    shared.charge(CALL_COST)?;
     let (about, callback) = match items(args)[..] {
         [Value::Table(named)] => named_registration(shared, named)?,
         [_] => {
@@ -368,7 +366,7 @@ fn named_registration(
             }
             (b"flags", Value::Table(list)) => {
                 for flag in list.sequence_values::<Value>() {
-                    shared.charge_from(7, ARGUMENT_COST)?;
+                    shared.charge(ARGUMENT_COST)?;
                     let flag = match flag? {
                         Value::String(flag) => Flags::named(&flag.as_bytes()),
                         _ => None,
@@ -428,7 +426,7 @@ fn call(lua: &Lua, shared: &Shared, args: &MultiValue, raise: bool) -> mlua::Res
     }
     let slices: SmallVec<&[u8], 8> = owned.iter().map(Argument::bytes).collect();
     let bytes: usize = slices.iter().map(|argument| argument.len()).sum();
-    shared.charge_from(4, bytes as u64 / ARGUMENT_BYTES_PER_INSTRUCTION)?;
+    shared.charge(bytes as u64 / ARGUMENT_BYTES_PER_INSTRUCTION)?;
     let mut host = shared.host();
     let result = host.call(&slices, &shared.meter);
     let reply = std::mem::take(&mut host.reply);

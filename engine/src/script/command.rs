@@ -70,9 +70,9 @@ fn run_script(
     if !known {
         compile(ctx, sha, code)?;
         // It would push keys out: for a user who may only read, or with no bound but that of a command.
-        let is_passing = (read_only || body.len() > EVALUATED_BYTES_MAX) && ctx.keys.level() >= 10;
+        let is_passing = read_only || body.len() > EVALUATED_BYTES_MAX;
         if ctx.keys.clock().apply && !is_passing {
-            let is_short = ctx.out_of_memory && ctx.keys.level() >= 24;
+            let is_short = ctx.out_of_memory;
             let cache = &mut ctx.keys.space().scripting.cache;
             cache.insert(body, false);
             if is_short {
@@ -92,18 +92,14 @@ fn run_script(
 fn compile(ctx: &mut Ctx<'_>, sha: &Sha, code: &[u8]) -> CommandResult {
     let compiled = check_length(ctx, code).and_then(|()| {
         with_vm(ctx, |vm, ctx| {
-            let is_read = !ctx.keys.clock().apply && ctx.keys.space().scripting.turns.is_none();
-            vm.set_rules(
-                if is_read { crate::LEVEL } else { ctx.keys.level() },
-                ctx.limits.script_memory_max,
-            );
+            vm.set_memory_max(ctx.limits.script_memory_max);
             vm.compile(sha, code, "@user_script").map(drop)
         })
     });
     compiled.map_err(|text| error(format!("Error compiling script (new function): {text}")))
 }
 
-/// Below behaviour level 30 nothing else bounds what compiling holds, which is twenty times the length and more.
+/// Compiling holds twenty times the length and more.
 /// With the highest bound its time ends it soon enough.
 fn check_length(ctx: &Ctx<'_>, code: &[u8]) -> Result<(), String> {
     let memory = ctx.limits.script_memory_max;
@@ -136,8 +132,7 @@ fn run(
     check_length(ctx, source).map_err(|text| error(format!("Script not run: {text}")))?;
     let resp3 = ctx.reply.is_resp3();
     let logged = ctx.keys.clock().apply;
-    let level = ctx.keys.level();
-    let bounds = ctx.keys.space().scripting.bounds(logged, level);
+    let bounds = ctx.keys.space().scripting.bounds(logged);
     if bounds.budget == 0 {
         return Err(CommandError::Text(
             "ERR Script not run: those before it in its transaction have used up script-instructions-max.",
@@ -153,9 +148,7 @@ fn run(
         });
     }
     let result = with_vm(ctx, |vm, ctx| {
-        // No other replica has to count a read alike, and a shard without entries is at the first level.
-        let level = if logged || on_trial { ctx.keys.level() } else { crate::LEVEL };
-        vm.set_rules(level, ctx.limits.script_memory_max);
+        vm.set_memory_max(ctx.limits.script_memory_max);
         vm.shared.host().begin(ctx, keys, read_only, flags, &bounds);
         let shared = vm.shared.clone();
         let mut out = Vec::new();
@@ -171,7 +164,7 @@ fn run(
             writer.value(value, 0);
             if writer.overflow {
                 // It has an error already.
-                let _ = shared.charge_from(27, out.len() as u64 / 8);
+                let _ = shared.charge(out.len() as u64 / 8);
                 out.clear();
                 convert::error(&mut out, b"ERR the result of the script is too large");
             }
@@ -292,16 +285,14 @@ fn function(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
 /// Adds a library, and gives its name.
 fn load_library(ctx: &mut Ctx<'_>, code: &[u8], replace: bool) -> Result<Vec<u8>, CommandError> {
     check_length(ctx, code).map_err(|text| error(format!("Error compiling function: {text}")))?;
-    let (level, memory_max) = (ctx.keys.level(), ctx.limits.script_memory_max);
+    let memory_max = ctx.limits.script_memory_max;
     let space = ctx.keys.space();
     let (name, functions) =
-        space.scripting.register_library(code, replace, level, memory_max).map_err(error)?;
+        space.scripting.register_library(code, replace, memory_max).map_err(error)?;
     // A loop of a hundred bytes can register megabytes, which nobody has seen before the log.
-    if level >= 16 {
-        let memory = |functions: &[Function]| functions.iter().map(Function::memory).sum::<usize>();
-        let freed = space.scripting.libraries.get(&name).map_or(0, |it| memory(&it.functions));
-        space.growth.add(memory(&functions).saturating_sub(freed))?;
-    }
+    let memory = |functions: &[Function]| functions.iter().map(Function::memory).sum::<usize>();
+    let freed = space.scripting.libraries.get(&name).map_or(0, |it| memory(&it.functions));
+    space.growth.add(memory(&functions).saturating_sub(freed))?;
     space.scripting.libraries.insert(&name, code, functions, replace).map_err(error)?;
     Ok(name)
 }

@@ -49,7 +49,7 @@ impl<'a> Parser<'a> {
         let Some((kind, rest)) = self.rest.split_first() else { return Ok(Value::Nil) };
         self.rest = rest;
         // It fails when too much has been made: values may take fifteen times the reply.
-        self.meter.charge_from(27, 0)?;
+        self.meter.charge(0)?;
         Ok(match kind {
             b':' => Value::Number(self.number() as f64),
             b'$' => match usize::try_from(self.number()) {
@@ -140,12 +140,11 @@ impl Writer<'_> {
     /// Appends the reply of a script that returned `value`.
     pub(super) fn value(&mut self, value: &Value, depth: usize) {
         let cost = if value.is_table() { TABLE_COST } else { FETCH_COST };
-        self.overflow |= self.meter.charge_from(7, cost).is_err();
+        self.overflow |= self.meter.charge(cost).is_err();
         self.overflow |=
             self.out.len() > self.meter.at_most(RESULT_MAX) || self.meter.stopped().is_some();
         // One string may be longer than that, but not beside so much else.
-        let text = value.as_string().filter(|_| self.meter.level() >= 27);
-        self.overflow |= text.is_some_and(|it| {
+        self.overflow |= value.as_string().is_some_and(|it| {
             self.out.len() + it.as_bytes().len() > self.meter.at_most(2 * RESULT_MAX)
         });
         if self.overflow {
@@ -233,8 +232,7 @@ impl Writer<'_> {
         if self.overflow {
             return;
         }
-        self.overflow =
-            self.meter.charge_from(27, (end - start) as u64 / BYTES_PER_INSTRUCTION).is_err();
+        self.overflow = self.meter.charge((end - start) as u64 / BYTES_PER_INSTRUCTION).is_err();
         let header = self.out.len() - end;
         self.out[start..].rotate_right(header);
     }
@@ -244,7 +242,7 @@ impl Writer<'_> {
         let mut count = 0;
         // The closure fails only to end the walk.
         let _ = fields::each(content, |key, value| {
-            if self.overflow && self.meter.level() >= 7 {
+            if self.overflow {
                 return Err(Raised::Stopped.into());
             }
             self.value(&key, depth);

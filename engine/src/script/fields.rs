@@ -7,7 +7,7 @@ const SLOTS: i32 = 5;
 
 /// Shows `visit` each key and its value in the order of `next`, until it fails. It must not change `table`.
 ///
-/// What a script pays and where its stack ends are part of every behaviour level, so they must not follow the
+/// What a script pays and where its stack ends are part of the behaviour level, so they must not follow the
 /// binding: its `Table::for_each` makes a protected call, which the meter counts and of which only 200 can nest.
 pub(super) fn each(
     table: &Table,

@@ -227,7 +227,7 @@ impl Host {
         self.charged = 0;
         let spec = self.admit(args, meter).inspect_err(|_| self.note_denial(args, meter))?;
         if let Some(space) = self.space.as_mut().filter(|_| self.clock.apply && spec.is_write())
-            && !space.growth.allow_overdraft(space.level)
+            && !space.growth.allow_overdraft()
             // One with `allow-oom` may still make room.
             && self.out_of_memory
         {
@@ -273,7 +273,7 @@ impl Host {
             return Err(refused(&format!("{name} is not available in scripts")));
         };
         let clock = self.clock;
-        let rng = Rng::new(self.rng.next(), 0, 0).at_level(self.level());
+        let rng = Rng::new(self.rng.next(), 0, 0);
         let Some(space) = &mut self.space else {
             return Err(refused("no command can be executed now"));
         };
@@ -290,19 +290,13 @@ impl Host {
             return Err(OUT_OF_MEMORY.into());
         }
         let mut keys = space.keys(self.db, clock);
-        let mut of_shape =
-            if meter.level() >= 7 { cost::of_shape(&mut keys, spec, args) } else { 0 };
-        if meter.level() >= 14 {
-            of_shape += cost::of_packed(&mut keys, spec, args, &self.limits);
-        }
-        if meter.level() >= 17 {
-            of_shape += cost::of_lookups(&mut keys, spec, args, &self.limits);
-        }
+        let of_shape = cost::of_shape(&mut keys, spec, args)
+            + cost::of_packed(&mut keys, spec, args, &self.limits)
+            + cost::of_lookups(&mut keys, spec, args, &self.limits);
         if meter.charge(cost::of(&mut keys, spec, args) + of_shape).is_err() {
             return Err(refused("script stopped"));
         }
-        let is_bounded = meter.level() >= 21;
-        let room = if is_bounded { self.limits.script_memory_max } else { REPLY_BYTES_MAX };
+        let room = self.limits.script_memory_max;
         let mut ctx = Ctx {
             keys,
             reply: Reply::new(&mut self.reply, self.resp3).within(room).held_until(room),
@@ -315,13 +309,11 @@ impl Host {
         command.run(&mut ctx, args);
         self.saw_due |= ctx.keys.saw_due();
         self.charged = std::mem::take(&mut ctx.keys.space().charged);
-        if is_bounded && self.reply.get(1..).is_some_and(|it| it.starts_with(TOO_LONG.as_bytes())) {
+        if self.reply.get(1..).is_some_and(|it| it.starts_with(TOO_LONG.as_bytes())) {
             meter.overflow();
         }
-        if meter.level() >= 17 {
-            // If that was too much, the caller is told by its own charge.
-            let _ = meter.charge(cost::of_reply(spec, args, &self.reply));
-        }
+        // If that was too much, the caller is told by its own charge.
+        let _ = meter.charge(cost::of_reply(spec, args, &self.reply));
         Ok(())
     }
 
@@ -369,10 +361,10 @@ impl Host {
             return Err(NO_REPLICAS.into());
         }
         if let Some(slots) = &self.slots {
-            if spec.name == "swapdb" && self.level() >= 6 {
+            if spec.name == "swapdb" {
                 return Err(refused("SWAPDB is not allowed from scripts with several shards"));
             }
-            let keys = table::keys(crate::level::spec_for_keys(self.level(), spec, args), args);
+            let keys = table::keys(spec, args);
             let keys = keys.iter().flat_map(|keys| keys.iter());
             let named = keys.map(|position| (self.db, args[position.index as usize]));
             let is_own = |(db, key)| slots.binary_search(&self.slot_of(db, key)).is_ok();
@@ -396,7 +388,6 @@ impl Host {
             !pattern.contains(&b'*') || slot.is_some_and(|slot| slots.binary_search(&slot).is_ok())
         };
         matches!(spec.name, "sort" | "sort_ro")
-            && self.level() >= 8
             && !table::sort_options(args).all(|(_, pattern)| is_own(pattern))
     }
 

@@ -71,7 +71,7 @@ pub(super) fn library(lua: &Lua, shared: &Shared, config: &SharedConfig) -> mlua
         let set = move |lua: &Lua, args: MultiValue| {
             let is_long =
                 |arg: &Value| arg.as_string().is_some_and(|it| it.as_bytes().len() > OPTION_MAX);
-            match args.iter().position(is_long).filter(|_| shared.meter.level() >= 27) {
+            match args.iter().position(is_long) {
                 Some(at) => Err(bad_argument(lua, at + 1, name, "invalid option")),
                 None => change(lua, &mut lock(&settings), &args),
             }
@@ -89,7 +89,7 @@ pub(super) fn library(lua: &Lua, shared: &Shared, config: &SharedConfig) -> mlua
 
 fn library_new(lua: &Lua, shared: &Shared) -> mlua::Result<Table> {
     // A dozen functions are made.
-    shared.charge_from(7, 1500)?;
+    shared.charge(1500)?;
     library(lua, shared, &SharedConfig::default())
 }
 
@@ -218,7 +218,7 @@ fn encode(
     }
     let mut encoder = Encoder { lua, shared, config, out: Vec::new() };
     if let Err(error) = encoder.value(&args[0], 0) {
-        return shared.charge_from(3, encoder.out.len() as u64 / 8).and(Err(error));
+        return shared.charge(encoder.out.len() as u64 / 8).and(Err(error));
     }
     shared.meter.charge(encoder.out.len() as u64 / 8)?;
     lua.create_string(encoder.out)
@@ -234,7 +234,7 @@ struct Encoder<'a> {
 impl Encoder<'_> {
     fn value(&mut self, value: &Value, depth: i64) -> mlua::Result<()> {
         self.shared.meter.charge(1)?;
-        self.shared.charge_from(7, FETCH_COST)?;
+        self.shared.charge(FETCH_COST)?;
         self.check_len()?;
         match value {
             Value::String(text) => self.string(&text.as_bytes())?,
@@ -276,7 +276,7 @@ impl Encoder<'_> {
                 }
             }
         }
-        self.shared.charge_from(7, NUMBER_COST)?;
+        self.shared.charge(NUMBER_COST)?;
         let text = number::general(number, self.config.digits as usize);
         self.out.extend_from_slice(text.as_bytes());
         Ok(())
@@ -286,9 +286,7 @@ impl Encoder<'_> {
         self.out.push(b'"');
         // Each byte may take six.
         for piece in text.chunks(64 << 10) {
-            if self.shared.meter.level() >= 27 {
-                self.check_len()?;
-            }
+            self.check_len()?;
             self.escape(piece);
         }
         self.out.push(b'"');
@@ -348,7 +346,7 @@ impl Encoder<'_> {
             items += 1;
             Ok(())
         });
-        self.shared.charge_from(7, FETCH_COST * items as u64)?;
+        self.shared.charge(FETCH_COST * items as u64)?;
         if walked.is_err() {
             return Ok(None);
         }
@@ -422,8 +420,7 @@ fn decode(lua: &Lua, shared: &Shared, config: Config, args: &MultiValue) -> mlua
         return Err(error_at_caller(lua, "JSON parser does not support UTF-16 or UTF-32"));
     }
     shared.meter.charge(input.len() as u64)?;
-    let mut decoder =
-        Decoder { lua, meter: shared.meter_from(3), config, input: &input, at: 0, depth: 0 };
+    let mut decoder = Decoder { lua, meter: &shared.meter, config, input: &input, at: 0, depth: 0 };
     let token = decoder.next();
     let value = decoder.value(token)?;
     let token = decoder.next();
@@ -474,7 +471,7 @@ impl Kind {
 }
 
 struct Decoder<'a> {
-    meter: Option<&'a Meter>,
+    meter: &'a Meter,
     lua: &'a Lua,
     config: Config,
     input: &'a [u8],
@@ -636,9 +633,7 @@ impl Decoder<'_> {
 
     fn value(&mut self, token: Token) -> mlua::Result<Value> {
         // What it has made so far may be all that a script may hold.
-        if let Some(meter) = self.meter {
-            meter.charge(0)?;
-        }
+        self.meter.charge(0)?;
         Ok(match token.kind {
             Kind::String(text) => Value::String(self.lua.create_string(text)?),
             Kind::Number(number) => Value::Number(number),

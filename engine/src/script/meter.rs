@@ -55,7 +55,6 @@ struct Raw {
     cleared: usize,
     parts: usize,
     bulk: usize,
-    level: u16,
     unseen: u8,
 }
 
@@ -221,7 +220,7 @@ impl Meter {
 
     /// A bound for what code of ours makes for the script: `bytes`, unless the script may hold less.
     pub(super) fn at_most(&self, bytes: usize) -> usize {
-        if self.level() >= 28 { bytes.min(self.held_max()) } else { bytes }
+        bytes.min(self.held_max())
     }
 
     /// Instructions used since the script began.
@@ -243,25 +242,10 @@ impl Meter {
         Ok(())
     }
 
-    /// The behaviour level that says what is paid for.
-    pub(super) fn level(&self) -> u16 {
-        self.raw().level
-    }
-
-    pub(super) fn set_level(&self, level: u16) {
-        // SAFETY: as in `raw`.
-        unsafe { (*self.raw.as_ptr()).level = level };
-    }
-
     /// The error of ours that was raised last has been counted.
     pub(super) fn saw_error(&self) {
         // SAFETY: as in `raw`.
         unsafe { (*self.raw.as_ptr()).unseen = 0 };
-    }
-
-    /// Charges for work that is free below behaviour level `level`.
-    pub(super) fn charge_from(&self, level: u16, cost: u64) -> Result<(), Raised> {
-        if self.level() >= level { self.charge(cost) } else { Ok(()) }
     }
 
     #[cold]

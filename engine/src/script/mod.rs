@@ -45,7 +45,6 @@ mod structs;
 mod trial;
 mod vm;
 
-use crate::level::spec_for_keys;
 use holdfast_proto::acl;
 use holdfast_proto::command::CommandSpec;
 use holdfast_proto::frame::push::Denied;
@@ -96,8 +95,8 @@ impl Caller {
     /// Scripts pay for the patterns of their user.
     fn check(&self, spec: &CommandSpec, args: &[&[u8]], meter: &Meter) -> Result<(), acl::Denied> {
         const STEPS_PER_INSTRUCTION: u64 = 2;
-        let mut pay = |steps| meter.charge_from(13, steps as u64 / STEPS_PER_INSTRUCTION).is_ok();
-        self.user.check_paying(spec_for_keys(meter.level(), spec, args), args, &mut pay)
+        let mut pay = |steps| meter.charge(steps as u64 / STEPS_PER_INSTRUCTION).is_ok();
+        self.user.check_paying(spec, args, &mut pay)
     }
 
     /// What of a command the user may not use.
@@ -224,8 +223,8 @@ impl Scripting {
     }
 
     /// What the next script may do. `logged`: it stands in the log, where those of a transaction share one budget.
-    fn bounds(&mut self, logged: bool, level: u16) -> Bounds {
-        let used = if logged && level >= 10 { self.queue.of_record } else { 0 };
+    fn bounds(&mut self, logged: bool) -> Bounds {
+        let used = if logged { self.queue.of_record } else { 0 };
         let (budget, turns) = (self.budget.saturating_sub(used), self.turns.take());
         let busy = turns.as_ref().map_or_else(|| self.busy.clone(), |turns| Some(turns.busy()));
         let is_tried = logged && !self.whole;
@@ -265,7 +264,6 @@ impl Scripting {
         &mut self,
         code: &[u8],
         replace: bool,
-        level: u16,
         memory_max: usize,
     ) -> Result<(Vec<u8>, Vec<Function>), String> {
         let (name, body) = shebang::of_library(code)?;
@@ -275,8 +273,8 @@ impl Scripting {
         }
         let mut vm = self.take_vm();
         let before = vm.lasting_memory();
-        vm.set_rules(level, memory_max);
-        let room = (level >= 3).then_some(code.len() + GENERATED_BYTES_MAX);
+        vm.set_memory_max(memory_max);
+        let room = code.len() + GENERATED_BYTES_MAX;
         let registered = vm.register(self.budget / LOAD_SHARE, room, &sha1::digest(code), body);
         self.has_loaded_much |= vm.lasting_memory().saturating_sub(before) > self.bounds.share;
         self.put_vm_back(vm);
@@ -291,12 +289,7 @@ impl Scripting {
     ) -> Result<(), String> {
         let (name, functions) = match functions {
             Some(known) => (shebang::of_library(code)?.0, known),
-            None => self.register_library(
-                code,
-                false,
-                crate::level::FIRST,
-                crate::config::SCRIPT_MEMORY_MAX,
-            )?,
+            None => self.register_library(code, false, crate::config::SCRIPT_MEMORY_MAX)?,
         };
         self.libraries.insert(&name, code, functions, false)
     }

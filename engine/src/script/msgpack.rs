@@ -59,7 +59,7 @@ fn pack(lua: &Lua, shared: &Shared, args: &MultiValue) -> mlua::Result<mlua::Lua
     let mut packer = Packer { lua, shared, out: Vec::new() };
     for value in args {
         if let Err(error) = packer.value(value, 0) {
-            return shared.charge_from(3, packer.out.len() as u64 / 8).and(Err(error));
+            return shared.charge(packer.out.len() as u64 / 8).and(Err(error));
         }
     }
     shared.meter.charge(packer.out.len() as u64 / 8)?;
@@ -75,8 +75,8 @@ struct Packer<'a> {
 impl Packer<'_> {
     fn value(&mut self, value: &Value, depth: usize) -> mlua::Result<()> {
         self.shared.meter.charge(1)?;
-        self.shared.charge_from(7, FETCH_COST)?;
-        let text = value.as_string().filter(|_| self.shared.meter.level() >= 27);
+        self.shared.charge(FETCH_COST)?;
+        let text = value.as_string();
         let len = self.out.len() + text.map_or(0, |text| text.as_bytes().len());
         if len > self.shared.meter.at_most(OUTPUT_MAX) {
             return Err(error_at_caller(self.lua, "the packed value is too large"));
@@ -179,7 +179,7 @@ impl Packer<'_> {
             Ok(())
         })?;
         self.shared.meter.charge(count)?;
-        self.shared.charge_from(7, FETCH_COST * count)?;
+        self.shared.charge(FETCH_COST * count)?;
         if array && max == count as f64 {
             return self.array(table, depth);
         }
@@ -232,7 +232,7 @@ fn unpack(
     // A limit of 0 is none, as no limit is 0.
     let all = limit.is_none() || limit == Some(0) && offset == 0;
     let limit = if all { i64::MAX } else { limit.unwrap_or(i64::MAX) };
-    let mut unpacker = Unpacker { lua, meter: shared.meter_from(3), rest };
+    let mut unpacker = Unpacker { lua, meter: &shared.meter, rest };
     let mut results = Vec::new();
     while !unpacker.rest.is_empty() && (results.len() as i64) < limit {
         if results.len() >= RESULTS_MAX {
@@ -249,7 +249,7 @@ fn unpack(
 }
 
 struct Unpacker<'a> {
-    meter: Option<&'a Meter>,
+    meter: &'a Meter,
     lua: &'a Lua,
     rest: &'a [u8],
 }
@@ -278,9 +278,7 @@ impl<'a> Unpacker<'a> {
             return Err(error_at_caller(self.lua, text));
         }
         // What it has made so far may be all that a script may hold.
-        if let Some(meter) = self.meter {
-            meter.charge(0)?;
-        }
+        self.meter.charge(0)?;
         let code = self.bytes(1)?[0];
         Ok(match code {
             0x00..=0x7f => Value::Number(code.into()),

@@ -55,7 +55,7 @@ type Found = Result<Option<usize>, Problem>;
 impl<'a> Matcher<'a> {
     /// `pattern` is without a leading `^`. It ends at its first zero byte, as a C string does.
     pub(super) fn new(text: &'a [u8], pattern: &'a [u8], meter: &'a Meter) -> Result<Self, Raised> {
-        meter.charge_from(7, (pattern.len() / COMPARED_BYTES) as u64)?;
+        meter.charge((pattern.len() / COMPARED_BYTES) as u64)?;
         let end = memchr::memchr(0, pattern).unwrap_or(pattern.len());
         let pattern = &pattern[..end];
         Ok(Self { text, pattern, meter, steps: 0, depth: 0, captures: Vec::new() })
@@ -121,7 +121,7 @@ impl<'a> Matcher<'a> {
 
     /// For a step that takes as long as something has bytes.
     fn charge(&self, cost: usize) -> Result<(), Problem> {
-        self.meter.charge_from(7, cost as u64).map_err(Problem::Stopped)
+        self.meter.charge(cost as u64).map_err(Problem::Stopped)
     }
 
     fn at(&self, p: usize) -> Option<u8> {

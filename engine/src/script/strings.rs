@@ -28,8 +28,7 @@ pub(super) fn library(lua: &Lua, shared: &Shared) -> mlua::Result<Table> {
 
 /// It is held twice before anything looks at the script's memory.
 fn result_max(shared: &Shared) -> usize {
-    let meter = &shared.meter;
-    if meter.level() < 21 { RESULT_MAX } else { RESULT_MAX.min(meter.held_max()) }
+    shared.meter.at_most(RESULT_MAX)
 }
 
 fn raise(lua: &Lua, problem: Problem) -> Error {
@@ -41,7 +40,7 @@ fn raise(lua: &Lua, problem: Problem) -> Error {
 
 fn capture_value(lua: &Lua, shared: &Shared, capture: Capture<'_>) -> mlua::Result<Value> {
     // Those before it may be all that a script may hold.
-    shared.charge_from(7, FETCH_COST)?;
+    shared.charge(FETCH_COST)?;
     Ok(match capture {
         Capture::Text(text) => Value::String(lua.create_string(text)?),
         Capture::Position(position) => Value::Number(position as f64),
@@ -62,7 +61,7 @@ fn find(lua: &Lua, shared: &Shared, args: &MultiValue, find: bool) -> mlua::Resu
     let init = if init < 0 { (text.len() as i64 + init).max(0) } else { (init - 1).max(0) };
     let init = (init as usize).min(text.len());
     let plain = !matches!(args.get(3), None | Some(Value::Nil | Value::Boolean(false)));
-    shared.charge_from(7, pattern.len() as u64)?;
+    shared.charge(pattern.len() as u64)?;
     let shown = pattern.split(|byte| *byte == 0).next().unwrap_or_default();
     let special = shown.iter().any(|byte| b"^$*+?.([%-".contains(byte));
     if find && (plain || !special) {
@@ -206,7 +205,7 @@ fn gsub_text(lua: &Lua, shared: &Shared, args: &MultiValue) -> mlua::Result<Mult
     let count = gsub(lua, shared, args, |matcher, start, end| {
         append_kept(shared, &mut out, &text[copied..start]);
         copied = end;
-        shared.charge_from(7, replacement.len() as u64)?;
+        shared.charge(replacement.len() as u64)?;
         shared.meter.charge(replacement.len() as u64 / BYTES_PER_INSTRUCTION)?;
         let mut bytes = replacement.iter();
         while let Some(&byte) = bytes.next() {
@@ -217,7 +216,7 @@ fn gsub_text(lua: &Lua, shared: &Shared, args: &MultiValue) -> mlua::Result<Mult
             match bytes.next() {
                 Some(b'0') => append(shared, &mut out, &text[start..end]),
                 Some(digit) if digit.is_ascii_digit() => {
-                    shared.charge_from(7, 4)?;
+                    shared.charge(4)?;
                     let index = usize::from(digit - b'1');
                     let capture = matcher.capture_or_whole(index, start, end);
                     match capture.map_err(|problem| raise(lua, problem))? {
@@ -238,10 +237,10 @@ fn gsub_text(lua: &Lua, shared: &Shared, args: &MultiValue) -> mlua::Result<Mult
         Ok(())
     });
     // Also if it fails. Memory that is new to the process is slow.
-    shared.charge_from(7, out.len() as u64 / 8)?;
+    shared.charge(out.len() as u64 / 8)?;
     let count = count?;
     append_kept(shared, &mut out, &text[copied..]);
-    if out.len() > result_max(shared) && shared.meter.level() >= 27 {
+    if out.len() > result_max(shared) {
         return Err(error_at_caller(lua, "resulting string too large"));
     }
     shared.meter.charge(out.len() as u64 / BYTES_PER_INSTRUCTION)?;
@@ -259,10 +258,7 @@ fn append(shared: &Shared, out: &mut Vec<u8>, text: &[u8]) {
 
 /// No more than shows that the result is too long.
 fn append_kept(shared: &Shared, out: &mut Vec<u8>, text: &[u8]) {
-    let room = match shared.meter.level() {
-        27.. => result_max(shared).saturating_add(1).saturating_sub(out.len()),
-        _ => usize::MAX,
-    };
+    let room = result_max(shared).saturating_add(1).saturating_sub(out.len());
     out.extend_from_slice(&text[..text.len().min(room)]);
 }
 

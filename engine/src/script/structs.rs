@@ -125,7 +125,7 @@ fn pack(lua: &Lua, shared: &Shared, args: &MultiValue) -> mlua::Result<mlua::Lua
     let args = &args;
     let text = string_arg(lua, args, 1, "pack")?;
     let text = text.as_bytes();
-    shared.charge_from(3, text.len() as u64)?;
+    shared.charge(text.len() as u64)?;
     let mut format = Format::new(lua, "pack", &text);
     let mut out = Vec::new();
     let mut position = 2;
@@ -168,9 +168,7 @@ fn pack(lua: &Lua, shared: &Shared, args: &MultiValue) -> mlua::Result<mlua::Lua
                 let Some(part) = string.get(..size) else {
                     return Err(bad_argument(lua, position, "pack", "string too short"));
                 };
-                if out.len() + size > shared.meter.at_most(OUTPUT_MAX)
-                    && shared.meter_from(3).is_some()
-                {
+                if out.len() + size > shared.meter.at_most(OUTPUT_MAX) {
                     return Err(error_at_caller(lua, "the result is too long"));
                 }
                 out.extend_from_slice(part);
@@ -200,7 +198,7 @@ fn unpack(lua: &Lua, shared: &Shared, args: &MultiValue) -> mlua::Result<MultiVa
     }
     let too_short = || bad_argument(lua, 2, "unpack", "data string too short");
     let mut at = usize::try_from(start - 1).map_err(|_| too_short())?;
-    shared.charge_from(3, text.len() as u64)?;
+    shared.charge(text.len() as u64)?;
     let mut format = Format::new(lua, "unpack", &text);
     let mut results: Vec<Value> = Vec::new();
     while let Some((option, size)) = format.next()? {
@@ -246,7 +244,7 @@ fn unpack(lua: &Lua, shared: &Shared, args: &MultiValue) -> mlua::Result<MultiVa
             }
             b's' => {
                 let Some(len) = memchr::memchr(0, &data[at..]) else {
-                    shared.charge_from(3, (data.len() - at) as u64 / BYTES_PER_INSTRUCTION)?;
+                    shared.charge((data.len() - at) as u64 / BYTES_PER_INSTRUCTION)?;
                     return Err(error_at_caller(lua, "unfinished string in data"));
                 };
                 shared.meter.charge(len as u64 / BYTES_PER_INSTRUCTION)?;
@@ -279,7 +277,7 @@ fn integer(field: &[u8], big_endian: bool, signed: bool) -> f64 {
 fn size(lua: &Lua, shared: &Shared, args: &MultiValue) -> mlua::Result<f64> {
     let text = string_arg(lua, args, 1, "size")?;
     let text = text.as_bytes();
-    shared.charge_from(3, text.len() as u64)?;
+    shared.charge(text.len() as u64)?;
     let mut format = Format::new(lua, "size", &text);
     let mut position = 0usize;
     while let Some((option, size)) = format.next()? {

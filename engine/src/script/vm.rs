@@ -124,14 +124,9 @@ pub(super) struct Shared {
 }
 
 impl Shared {
-    /// The meter, for work that scripts pay for from behaviour level `level` on.
-    pub(super) fn meter_from(&self, level: u16) -> Option<&Meter> {
-        (self.meter.level() >= level).then_some(&*self.meter)
-    }
-
-    /// See [`Meter::charge_from`].
-    pub(super) fn charge_from(&self, level: u16, cost: u64) -> mlua::Result<()> {
-        Ok(self.meter.charge_from(level, cost)?)
+    /// See [`Meter::charge`].
+    pub(super) fn charge(&self, cost: u64) -> mlua::Result<()> {
+        Ok(self.meter.charge(cost)?)
     }
 
     /// Counts an error that has gone through the interpreter. Gives its bytes.
@@ -305,23 +300,22 @@ impl Vm {
     pub(super) fn register(
         &mut self,
         budget: u64,
-        room: Option<usize>,
+        room: usize,
         sha: &Sha,
         code: &[u8],
     ) -> Result<Vec<library::Function>, String> {
         self.compile(sha, code, LIBRARY_SOURCE)
             .map_err(|text| format!("Error compiling function: {text}"))?;
         super::json::reset(&self.shared.json);
-        let is_bounded = self.shared.meter.level() >= 21;
-        let memory = if is_bounded { memory_to_load(code.len()) } else { SCRIPT_MEMORY_MAX };
+        let memory = memory_to_load(code.len());
         self.shared.meter.begin(budget, memory, None, None);
-        self.shared.host().registering_room = room;
+        self.shared.host().registering_room = Some(room);
         let registered = self.run_library(sha, code);
         self.shared.host().registering_room = None;
         let failure = self.shared.host().failure.take();
         if let Some(stop) = self.shared.meter.end() {
             self.spoiled = true;
-            return Err(if is_bounded && stop == Stop::Memory {
+            return Err(if stop == Stop::Memory {
                 format!("Error registering functions: loading may hold {memory} bytes of memory")
             } else {
                 "Error registering functions: FUNCTION LOAD timeout".to_owned()
@@ -355,21 +349,14 @@ impl Vm {
     }
 
     /// For the next command.
-    pub(super) fn set_rules(&mut self, level: u16, memory_max: usize) {
-        self.shared.meter.set_level(level);
+    pub(super) fn set_memory_max(&mut self, memory_max: usize) {
         self.memory_max = memory_max;
     }
 
     /// For so many bytes of code. An instruction or upvalue is one part, a constant 4, a function 24. A table of digits
     /// has one for every two bytes, nested functions have eight for each.
     fn parts_max(&self, code_len: usize) -> Parts {
-        let bound = |level, parts| {
-            if self.shared.meter.level() >= level { parts } else { usize::MAX }
-        };
-        Parts {
-            emitted: bound(29, (1 << 16) + code_len),
-            held: bound(30, self.memory_max / Parts::BYTES),
-        }
+        Parts { emitted: (1 << 16) + code_len, held: self.memory_max / Parts::BYTES }
     }
 
     fn refusal(&self, sha: &Sha, max: Parts) -> Option<Parts> {
@@ -629,7 +616,7 @@ mod tests {
         // What is only loaded does not take that room.
         let mut alone = shards.into_iter().last().unwrap();
         let library = format!("#!lua name=l\n{long} redis.register_function('f', function() end)");
-        alone.register_library(library.as_bytes(), false, crate::LEVEL, SCRIPT_MEMORY_MAX).unwrap();
+        alone.register_library(library.as_bytes(), false, SCRIPT_MEMORY_MAX).unwrap();
         alone.end_record();
         assert!(alone.vm.is_none());
     }

@@ -1,8 +1,8 @@
 //! Every build applies what was logged under an earlier behaviour level as that level did: the logs in
 //! `recorded/` are replayed, and state and answers must be what they were when they were recorded.
 //!
-//! `HOLDFAST_RECORD_LEVEL=1 cargo test -p holdfast-engine --test levels` records the present level anew, which is
-//! right only as long as no release knows it (docs/upgrades.md).
+//! `HOLDFAST_RECORD_LEVEL=N  cargo test -p holdfast-engine --test levels` records the present level N anew, which is
+//! right only as long as no release knows it .
 
 #![allow(clippy::unwrap_used)]
 
@@ -19,7 +19,9 @@ mod target {
     }
 }
 
-use holdfast_engine::{AuditPosition, CheckpointStep, Engine, EngineConfig, LEVEL, Outcomes};
+use holdfast_engine::{
+    AuditPosition, CheckpointStep, Engine, EngineConfig, LEVEL, LEVEL_MIN, Outcomes,
+};
 use holdfast_proto::frame::{BATCH_HEADER_LEN, BatchHeader, RecordOp, split_record};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -146,7 +148,7 @@ fn recorded_logs_give_the_same_states_and_answers() {
         if std::env::var("HOLDFAST_RECORD_LEVEL").is_ok_and(|level| level == LEVEL.to_string()) {
             record::write(&folder());
         }
-        for earlier in 1..LEVEL {
+        for earlier in LEVEL_MIN..=LEVEL {
             assert!(
                 folder().join(format!("level-{earlier}-1.log")).exists(),
                 "level {earlier} is not recorded"

@@ -144,7 +144,6 @@ fn all_work_is_charged() {
     assert!(engine.read(&[b"EVAL_RO", source.as_bytes(), b"0"]).unwrap().is_error());
 }
 
-/// At level 2 they are free, as they were.
 #[test]
 fn formats_and_encodings_that_fail_are_charged() {
     for work in [
@@ -155,12 +154,9 @@ fn formats_and_encodings_that_fail_are_charged() {
         "local t = {('x'):rep(1e5), function() end} for i = 1, 50 do pcall(cjson.encode, t) end",
         "local s, t = ('x'):rep(1e5), {} for i = 1, 700 do t[i] = s end pcall(cmsgpack.pack, t)",
     ] {
-        for (level, expected) in [(2, "free"), (3, STOPPED)] {
-            let mut engine = small_budget();
-            engine.level = level;
-            let text = engine.text(&format!("{work} for i = 1, 1e4 do end return 'free'"));
-            assert!(text.starts_with(expected), "level {level}: {work}: {text}");
-        }
+        let mut engine = small_budget();
+        let text = engine.text(&format!("{work} for i = 1, 1e4 do end return 'free'"));
+        assert!(text.starts_with(STOPPED), " {work}: {text}");
     }
 }
 
@@ -182,13 +178,10 @@ fn functions_are_charged_by_the_length_of_what_they_read() {
         ("'%0'", "string.gsub('', '', s)"),
         ("'x'", "if i == 1 then s:find('^(x*)%1y') end"),
     ] {
-        for (level, expected) in [(6, "free"), (7, STOPPED)] {
-            let mut engine = small_budget();
-            engine.level = level;
-            let texts = format!("local s = ({text}):rep(2e4) local set = '[' .. s .. ']'");
-            let text = engine.text(&format!("{texts} for i = 1, 100 do {work} end return 'free'"));
-            assert!(text.starts_with(expected), "level {level}: {work}: {text}");
-        }
+        let mut engine = small_budget();
+        let texts = format!("local s = ({text}):rep(2e4) local set = '[' .. s .. ']'");
+        let text = engine.text(&format!("{texts} for i = 1, 100 do {work} end return 'free'"));
+        assert!(text.starts_with(STOPPED), " {work}: {text}");
     }
 }
 
@@ -196,14 +189,11 @@ fn functions_are_charged_by_the_length_of_what_they_read() {
 fn the_patterns_of_the_user_are_charged() {
     let rules = format!("+@all ~*{}b", "a".repeat(100));
     for work in ["redis.pcall('get', s)", "redis.acl_check_cmd('get', s)"] {
-        for (level, expected) in [(12, "free"), (13, STOPPED)] {
-            let mut engine = small_budget();
-            (engine.level, engine.user) = (level, Some(("joe".to_owned(), rules.clone())));
-            let script =
-                format!("local s = ('a'):rep(1e3) for i = 1, 20 do {work} end return 'free'");
-            let text = engine.text(&script);
-            assert!(text.starts_with(expected), "level {level}: {work}: {text}");
-        }
+        let mut engine = small_budget();
+        engine.user = Some(("joe".to_owned(), rules.clone()));
+        let script = format!("local s = ('a'):rep(1e3) for i = 1, 20 do {work} end return 'free'");
+        let text = engine.text(&script);
+        assert!(text.starts_with(STOPPED), " {work}: {text}");
     }
 }
 
@@ -216,16 +206,15 @@ fn going_through_packed_values_is_charged() {
         ("'zadd', 'k', i, i", "'zcount', 'k', 1, 1"),
         ("'xadd', 'k', i, 'field', 'a value of some length'", "'xrange', 'k', 1, 1"),
     ] {
-        let cost_at = |level| {
+        let cost_with = |len| {
             let mut engine = Logged::new();
-            engine.level = level;
-            engine.eval(&format!("for i = 1, 500 do redis.call({fill}) end"));
+            engine.eval(&format!("for i = 1, {len} do redis.call({fill}) end"));
             let script =
                 format!("for i = 1, 1e3 do redis.call({work}) end return tostring(os.clock())");
             engine.text(&script).parse::<f64>().unwrap()
         };
-        let (before, now) = (cost_at(13), cost_at(14));
-        assert!(now > 2.0 * before, "{work}: {before} s, and now {now} s");
+        let (short, long) = (cost_with(2), cost_with(500));
+        assert!(long > 2.0 * short, "{work}: {short} s if it is short, {long} s if long");
     }
 }
 
@@ -236,16 +225,15 @@ fn each_place_that_is_looked_up_in_a_packed_value_is_charged() {
         ("'geopos', 'k'", ", 'none'"),
         ("'geosearchstore', 'd', 'k', 'byradius', 1, 'm'", ", 'frommember', 127"),
     ] {
-        let cost_at = |level| {
+        let cost_with = |first| {
             let mut engine = Logged::new();
-            engine.level = level;
-            engine.eval("for i = 1, 128 do redis.call('geoadd', 'k', i, 1, i) end");
+            engine.eval(&format!("for i = {first}, 128 do redis.call('geoadd', 'k', i, 1, i) end"));
             let call = format!("redis.call({command}{})", each.repeat(70));
             let script = format!("for i = 1, 100 do {call} end return tostring(os.clock())");
             engine.text(&script).parse::<f64>().unwrap()
         };
-        let (before, now) = (cost_at(29), cost_at(30));
-        assert!(now > 2.0 * before, "{command}: {before} s, and now {now} s");
+        let (short, long) = (cost_with(127), cost_with(1));
+        assert!(long > 2.0 * short, "{command}: {short} s if it is short, {long} s if long");
     }
 }
 
@@ -292,12 +280,7 @@ fn no_key_is_lost_when_chains_are_parted() {
         end
         local order = {} for _, place in pairs(t) do order[#order + 1] = place end
         return table.concat(order, ' ')";
-    let [joined, parted] = [12, 13].map(|level| {
-        let mut engine = Logged::new();
-        engine.level = level;
-        engine.text(script)
-    });
-    assert_eq!((parted.split(' ').count(), &parted), (200, &joined));
+    assert_eq!(Logged::new().text(script).split(' ').count(), 200);
 }
 
 #[test]
@@ -312,63 +295,53 @@ fn tracebacks_arguments_and_results_are_charged() {
         "local function down() xpcall(bit.bnot, type) pcall(down) end \
          local function far(n) if n == 0 then down() else pcall(far, n - 1) end end far(190)",
     ] {
-        for level in [6, 7] {
-            let mut engine = small_budget();
-            engine.level = level;
-            let reply = engine.call(&[b"EVAL", work.as_bytes(), b"0"]);
-            let is_stopped = reply.as_bytes().is_some_and(|it| it.starts_with(STOPPED.as_bytes()));
-            assert_eq!(is_stopped, level == 7, "level {level}: {work:.80}");
-        }
+        let mut engine = small_budget();
+        let reply = engine.call(&[b"EVAL", work.as_bytes(), b"0"]);
+        let is_stopped = reply.as_bytes().is_some_and(|it| it.starts_with(STOPPED.as_bytes()));
+        assert!(is_stopped, " {work:.80}");
     }
 }
 
 #[test]
 fn commands_are_charged_for_values_of_unusual_shapes() {
     let long = "1".repeat(1 << 16);
-    for (level, expected) in [(6, "free"), (7, STOPPED)] {
-        let mut engine = small_budget();
-        engine.level = level;
-        for command in
-            ["SET text {}", "SET {} 1", "HSET names {} 1", "HSET hash f {}", "RPUSH list text"]
-        {
-            engine.run(&command.replace("{}", &long));
-        }
-        for number in 0..4000 {
-            engine.run(&format!("XGROUP CREATE stream {number} 0 MKSTREAM"));
-            engine.run(&format!("XGROUP CREATECONSUMER stream 0 {number}"));
-        }
-        for command in [
-            "object encoding text",
-            "memory usage stream",
-            "dump text",
-            "hvals names",
-            "hscan names 0 match z",
-            "scan 0 type zset",
-            "lcs text none",
-            "hpersist hash fields 1 f",
-            "sort list by * alpha",
-            "blpop none 1e-999",
-            "xdelex stream delref ids 1 1-1",
-            "xpending stream 0",
-            "bitfield list set u8 #1000000 1",
-        ] {
-            let call = format!("redis.pcall('{}')", command.replace(' ', "', '"));
-            let text = engine.text(&format!("for i = 1, 100 do {call} end return 'free'"));
-            assert!(text.starts_with(expected), "level {level}: {command}: {text}");
-        }
-        if level == 7 {
-            let reply =
-                engine.run(&format!("XDELEX stream DELREF IDS 5001{}", " 1-1".repeat(5001)));
-            assert!(format!("{reply:?}").contains("too many IDs"));
-        }
+    let mut engine = small_budget();
+    for command in
+        ["SET text {}", "SET {} 1", "HSET names {} 1", "HSET hash f {}", "RPUSH list text"]
+    {
+        engine.run(&command.replace("{}", &long));
     }
+    for number in 0..4000 {
+        engine.run(&format!("XGROUP CREATE stream {number} 0 MKSTREAM"));
+        engine.run(&format!("XGROUP CREATECONSUMER stream 0 {number}"));
+    }
+    for command in [
+        "object encoding text",
+        "memory usage stream",
+        "dump text",
+        "hvals names",
+        "hscan names 0 match z",
+        "scan 0 type zset",
+        "lcs text none",
+        "hpersist hash fields 1 f",
+        "sort list by * alpha",
+        "blpop none 1e-999",
+        "xdelex stream delref ids 1 1-1",
+        "xpending stream 0",
+        "bitfield list set u8 #1000000 1",
+    ] {
+        let call = format!("redis.pcall('{}')", command.replace(' ', "', '"));
+        let text = engine.text(&format!("for i = 1, 100 do {call} end return 'free'"));
+        assert!(text.starts_with(STOPPED), " {command}: {text}");
+    }
+    let reply = engine.run(&format!("XDELEX stream DELREF IDS 5001{}", " 1-1".repeat(5001)));
+    assert!(format!("{reply:?}").contains("too many IDs"));
 }
 
 /// Part of it is the binding's traceback: another version of that must not change what a level counts.
 #[test]
-fn the_prices_of_level_7_stay() {
+fn the_prices_of_caught_errors_stay() {
     let mut engine = small_budget();
-    engine.level = 7;
     let script = "pcall(cjson.encode_keep_buffer, ('x'):rep(3000)) pcall(redis.call, 'nothing') \
         redis.sha1hex(cjson.encode({1.5, 'a'})):gsub('([0-9a-c])', '%1%0') loadstring(' ') \
         return tostring(os.clock() * 1e8)";
@@ -380,12 +353,9 @@ fn captures_are_no_more_than_a_script_may_hold() {
     // They are dropped at once, so nothing that looks afterwards finds them.
     let script = "redis.call('set', 'k', 1) local s = ('x'):rep(2^24) \
         s:match(('(.'):rep(31) .. '.*' .. (')'):rep(31)) return 'free'";
-    for (level, expected) in [(6, "free"), (7, "ERR Script stopped")] {
-        let mut engine = Logged::of(EngineConfig::default());
-        engine.level = level;
-        let text = engine.text(script);
-        assert!(text.starts_with(expected), "level {level}: {text}");
-    }
+    let mut engine = Logged::of(EngineConfig::default());
+    let text = engine.text(script);
+    assert!(text.starts_with("ERR Script stopped"), "{text}");
 }
 
 #[test]
@@ -419,11 +389,8 @@ fn the_result_of_a_script_is_not_looked_at_beyond_its_budget() {
 fn the_bytes_of_commands_are_charged() {
     let work =
         "local s = ('x'):rep(1e5) for i = 1, 50 do redis.call('exists', s) end return 'free'";
-    for (level, expected) in [(3, "free"), (4, STOPPED)] {
-        let mut engine = small_budget();
-        engine.level = level;
-        assert!(engine.text(work).starts_with(expected), "level {level}");
-    }
+    let mut engine = small_budget();
+    assert!(engine.text(work).starts_with(STOPPED));
 }
 
 #[test]
@@ -433,11 +400,8 @@ fn a_script_pays_for_its_patterns() {
     let script = b"local p = '*[' .. ('b'):rep(1000) for i = 1, 50 do redis.call('keys', p) end return 'free'";
     let reply = engine.read(&[b"EVAL_RO", script, b"0"]).unwrap();
     assert!(reply.as_bytes().unwrap().starts_with(STOPPED.as_bytes()), "{reply:?}");
-    for (level, expected) in [(4, "free"), (5, STOPPED)] {
-        engine.level = level;
-        let reply = engine.call(&[b"EVAL", script, b"0"]);
-        assert!(reply.as_bytes().unwrap().starts_with(expected.as_bytes()), "level {level}");
-    }
+    let reply = engine.call(&[b"EVAL", script, b"0"]);
+    assert!(reply.as_bytes().unwrap().starts_with(STOPPED.as_bytes()), "{reply:?}");
 }
 
 #[test]

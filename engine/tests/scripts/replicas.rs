@@ -524,14 +524,12 @@ fn a_script_keeps_to_the_slots_of_its_keys_when_told_to() {
 #[test]
 fn a_merge_without_sources_is_checked_like_any_key() {
     let merge = "return redis.call('pfmerge', 'other')";
-    for (level, expected) in [(14, ["OK", "OK"]), (15, ["non local key", "ACL failure"])] {
-        let [mut sharded, mut confined] = [Logged::new(), Logged::new()];
-        (sharded.level, sharded.frame_flags) = (level, flags::OWN_SLOTS);
-        (confined.level, confined.user) = (level, Some(("joe".into(), "+@all ~app:*".into())));
-        for (engine, expected) in [&mut sharded, &mut confined].into_iter().zip(expected) {
-            let text = engine.text(merge);
-            assert!(text.contains(expected), "level {level}: {text}");
-        }
+    let [mut sharded, mut confined] = [Logged::new(), Logged::new()];
+    sharded.frame_flags = flags::OWN_SLOTS;
+    confined.user = Some(("joe".into(), "+@all ~app:*".into()));
+    for (mut engine, expected) in [(sharded, "non local key"), (confined, "ACL failure")] {
+        let text = engine.text(merge);
+        assert!(text.contains(expected), " {text}");
     }
 }
 

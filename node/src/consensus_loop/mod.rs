@@ -34,6 +34,7 @@ use holdfast_consensus::{LogWrite, Outputs};
 use holdfast_platform::ticks::{BEAT, Ticks};
 use holdfast_platform::{clock, faults};
 use holdfast_proto::ids::{NodeId, RaftId, ShardId};
+use holdfast_proto::level::LEVEL_MIN;
 use holdfast_proto::ranges::Ranges;
 use holdfast_proto::v1;
 use smallvec::SmallVec;
@@ -108,7 +109,7 @@ impl Shell {
             events,
             replies: Replies::default(),
             places: BTreeMap::new(),
-            level: 1,
+            level: LEVEL_MIN,
             has_rules: false,
             #[cfg(feature = "simulation")]
             executors: None,
@@ -373,7 +374,7 @@ impl ConsensusLoop {
         self.retired = group::retired(topology);
         self.shell.has_rules = holdfast_proto::placement::text_in(topology).is_some();
         let level = u16::try_from(topology.level).unwrap_or(u16::MAX);
-        self.shell.level = level.clamp(1, self.shell.node.level);
+        self.shell.level = level.clamp(LEVEL_MIN, self.shell.node.level);
     }
 }
 

@@ -101,7 +101,7 @@ pub(crate) enum OpenError {
     /// tried again.
     #[error("{0}")]
     Unloadable(String),
-    /// Only a newer build understands it.
+    /// Only another build understands it.
     #[error("{0}")]
     Newer(String),
     #[error("{0:#}")]
@@ -341,7 +341,7 @@ impl Hosting {
         out: &mut Vec<Effect>,
     ) {
         let text = format!(
-            "replica {raft_id} of shard {} stops on node {}: {reason}; it needs a newer build",
+            "replica {raft_id} of shard {} stops on node {}: {reason}; it needs another build",
             shard.0, self.node.0
         );
         out.push(Effect::Report { shard, kind: "replica-stopped", text });

@@ -182,7 +182,7 @@ impl Executor {
         let is_certain = self.shared.backlog.is_certain(doubted)
             || (self.node.room.is_short() && self.shared.backlog.is_certain(self.effort.long));
         self.take_decisions(Place { index: LogIndex(self.applied.0 + 1), record: 0 });
-        !is_certain && self.engine.level() >= SetAside::BACKLOG_LEVEL
+        !is_certain
     }
 
     /// At the end of a turn. Who serves has applied the decisions of all former leaders.

@@ -154,8 +154,7 @@ impl Executor {
         }
         // Mostly it is in the log already: the host brings it there with the new settings.
         let newest = lock(&self.node.limits);
-        let limits =
-            newest.clone().unwrap_or_else(|| self.limits.clone().at_level(self.engine.level()));
+        let limits = newest.clone().unwrap_or_else(|| self.limits.clone());
         if may_propose(self.duties.limits) && self.engine.config().limits != limits {
             self.duties.limits = Some(clock::instant());
             records.push(InternalRecord::set_limits(&limits));
@@ -168,7 +167,7 @@ impl Executor {
 
     /// A worker that comes back sends all its waits again, whether it has lost the link or never had one.
     pub(super) fn suspend_waiters_of_absent(&mut self) {
-        if !self.shared.is_serving() || self.engine.level() < UnblockReason::SUSPENDED_LEVEL {
+        if !self.shared.is_serving() {
             return;
         }
         self.replies.refresh(&self.node.links);

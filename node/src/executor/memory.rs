@@ -211,10 +211,9 @@ impl Executor {
             let borne =
                 growth_bytes_max().min(self.shared.followers_memory.load(Ordering::Relaxed));
             self.memory.ceiling.set(max.min(used.saturating_add(borne as usize)));
-            // Earlier levels would stop scripts half-way for it.
             let is_overrun = self.memory.is_overrun(excess, nearness(), self.shared.is_serving())
                 || self.memory.is_flooded(of_clients, OVERRUN);
-            if is_overrun && self.engine.level() >= 10 {
+            if is_overrun {
                 return NO_GROWTH;
             }
             let left = max.saturating_sub(used);

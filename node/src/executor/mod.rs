@@ -52,6 +52,7 @@ use holdfast_proto::frame::{
 };
 use holdfast_proto::glob::Allowance;
 use holdfast_proto::ids::{LogIndex, WorkerId};
+use holdfast_proto::level::{LEVEL_MIN, describe_unknown};
 use holdfast_proto::parameters::ClusterSettings;
 use holdfast_proto::v1;
 use holds::Holds;
@@ -479,9 +480,8 @@ impl Executor {
         let Ok(batch) = BatchHeader::decode(&entry.data) else {
             return self.stop_at(entry.index, "its header is not understood");
         };
-        if batch.level > self.node.level {
-            let (level, known) = (batch.level, self.node.level);
-            let why = format!("it has behaviour level {level}, this build knows {known}");
+        if !(LEVEL_MIN..=self.node.level).contains(&batch.level) {
+            let why = format!("it has {}", describe_unknown(batch.level));
             return self.stop_at(entry.index, &why);
         }
         self.replies.moment_ms = batch.time_ms.saturating_add_signed(self.engine.clock_ahead_ms());

@@ -58,10 +58,8 @@ impl DataDisk {
         if !may_be_last && !may_have_more {
             return Ok(());
         }
-        let own_seed = info.is_some_and(|info| !info.common_seed);
         let spec = topology.spec.clone().unwrap_or_default();
-        let seeded_as = if own_seed { shard } else { ShardId(1) };
-        let config = engine_config(&self.node.cluster_id, seeded_as, &spec);
+        let config = engine_config(&self.node.cluster_id, &spec);
         let node = self.node.node;
         let fate = match self.replay_to_keep(shard, &stored, log, config, is_only, may_be_last) {
             Ok(None) => return Ok(()),
@@ -232,7 +230,7 @@ mod tests {
             LogError::Io(failed()).into(),
             Error::from(ErrorKind::StorageFull).into(),
             LoadError::Level(9999).into(),
-            ReplayError::Newer { index: 7, level: 9999 }.into(),
+            ReplayError::Level { index: 7, level: 9999 }.into(),
             Later { shard, seconds: 1, given_up: false }.into(),
             Deadly { shard, index: LogIndex(7) }.into(),
         ];

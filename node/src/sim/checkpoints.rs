@@ -133,7 +133,8 @@ impl Scratch for Vec<u8> {
     }
 
     fn load(&self, config: EngineConfig) -> anyhow::Result<Engine> {
-        Ok(Engine::load(config, &self[..])?)
+        // The running build has just written it.
+        Ok(Engine::load(EngineConfig { level_max: u16::MAX, ..config }, &self[..])?)
     }
 }
 
@@ -163,11 +164,8 @@ impl CheckpointDisk for SimCheckpoints {
         let file = files.get(&(shard, index));
         let file = file.with_context(|| format!("{shard}: no whole checkpoint at {index}"))?;
         anyhow::ensure!(crc32fast::hash(&file.bytes) == file.crc32, "the checkpoint is damaged");
-        let engine = Engine::load(config, &file.bytes[..])?;
-        if self.level.is_some_and(|known| known < engine.level()) {
-            return Err(holdfast_engine::LoadError::Level(engine.level().into()).into());
-        }
-        Ok(engine)
+        let level_max = self.level.unwrap_or(config.level_max);
+        Ok(Engine::load(EngineConfig { level_max, ..config }, &file.bytes[..])?)
     }
 
     fn scrub(&self, _folder: &Path, shard: ShardId, index: LogIndex, inbox: Mailbox<ToExecutor>) {

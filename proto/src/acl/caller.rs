@@ -14,9 +14,6 @@ const ON_BEHALF: &[u8] = b"\0on-behalf";
 /// The word before the rules.
 const UNDER_RULES: &[u8] = b"\0rules";
 
-/// The behaviour level from which on scripts come with the co-location rules.
-pub const RULES_LEVEL: u16 = 6;
-
 /// Whom a command is executed for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Caller<'a> {

@@ -11,7 +11,7 @@ mod selector;
 #[cfg(test)]
 mod tests;
 
-pub use caller::{Caller, RULES_LEVEL, split_caller, split_rules, wrap_in_rules};
+pub use caller::{Caller, split_caller, split_rules, wrap_in_rules};
 pub use check::Denied;
 pub use selector::Selector;
 

@@ -24,7 +24,7 @@ pub enum RecordOp {
     /// been answered [`AnswerStatus::Blocked`], so that the kept reply can be forgotten.
     Unblock = 2,
     /// Deletes keys whose time has come. Body: RESP array of keys. Each is deleted only if its
-    /// expiry is at or before the entry's time. Worker 0. From level 18 on a name of 1 KiB or more is abbreviated,
+    /// expiry is at or before the entry's time. Worker 0. A name of 1 KiB or more is abbreviated,
     /// here and in the other records that delete: to 1,008 bytes of it, `length: u64` and `hash: u64`.
     Expire = 3,
     /// Deletes keys to free memory. Body: RESP array of keys. Worker 0.
@@ -50,7 +50,7 @@ pub enum RecordOp {
     /// Deletes fields of a hash whose time has come. Body: RESP array of the key and the fields. Each is
     /// deleted only if it is due at the entry's time. Worker 0.
     ExpireFields = 12,
-    /// A step of a move of slots, from behaviour level 2 on. Body: [`crate::v1::MoveStep`]. Worker 0.
+    /// A step of a move of slots. Body: [`crate::v1::MoveStep`]. Worker 0.
     MoveSlots = 13,
 }
 
@@ -89,13 +89,8 @@ pub enum UnblockReason {
     /// `CLIENT UNBLOCK id [TIMEOUT]`: answered as if the timeout had passed, whenever that is.
     Released = 3,
     /// Its worker has no link to the primary: it takes nothing until it is sent again. The body goes on with
-    /// `tag: u64`, the sending that is meant. From behaviour level [`UnblockReason::SUSPENDED_LEVEL`] on.
+    /// `tag: u64`, the sending that is meant.
     Suspended = 4,
-}
-
-impl UnblockReason {
-    /// Older builds would end the wait.
-    pub const SUSPENDED_LEVEL: u16 = 4;
 }
 
 /// Flags of records and read requests.
@@ -330,10 +325,6 @@ pub struct SetAside {
 impl SetAside {
     /// Every record of a client from that entry on, up to the one that says so.
     pub const REST: u32 = u32::MAX - 1;
-    /// The behaviour level that knows it.
-    pub const REST_LEVEL: u16 = 5;
-    /// The one that knows [`SetAside::backlog`].
-    pub const BACKLOG_LEVEL: u16 = 6;
     /// No entry has as many records.
     const BACKLOG: u32 = 1 << 30;
 

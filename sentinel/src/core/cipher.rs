@@ -19,8 +19,6 @@ use prost::Message;
 
 use super::metadata::{Command, LogRecord, Metadata};
 
-/// Below this behaviour level a cluster may go back to a build that cannot decrypt.
-const LEVEL: u32 = 2;
 const MARK: u8 = 0;
 const HEADER_LEN: usize = 5;
 
@@ -37,6 +35,8 @@ pub enum ReadError {
     UnknownKey,
     #[error("it is damaged")]
     Damaged,
+    #[error("{0}")]
+    Level(String),
     #[error(transparent)]
     Malformed(#[from] prost::DecodeError),
 }
@@ -47,9 +47,9 @@ impl Cipher {
         Self(secrets.into_iter().map(|secret| Key::derive(secret.as_ref())).collect())
     }
 
-    /// The log entry of a record that is proposed in this state.
-    pub fn entry(&self, record: &LogRecord, state: &Metadata) -> Bytes {
-        match self.key_for(state) {
+    /// The log entry of a record.
+    pub fn entry(&self, record: &LogRecord) -> Bytes {
+        match self.0.first() {
             Some(key) if record.command.as_ref().is_some_and(has_password) => {
                 key.encrypt(record.encode_to_vec())
             }
@@ -59,7 +59,7 @@ impl Cipher {
 
     /// The snapshot of a state.
     pub fn snapshot(&self, state: &Metadata) -> Bytes {
-        match self.key_for(state) {
+        match self.0.first() {
             Some(key) => key.encrypt(state.encode_to_vec()),
             None => state.encode_snapshot(),
         }
@@ -79,11 +79,12 @@ impl Cipher {
         let plain = key.aead.open_in_place(nonce(), Aad::empty(), &mut body);
         Ok(M::decode(&*plain.map_err(|_| ReadError::Damaged)?)?)
     }
+}
 
-    /// A cluster gets its level with its shards.
-    fn key_for(&self, state: &Metadata) -> Option<&Key> {
-        let may_go_back = state.topology().is_some_and(|t| !t.shards.is_empty() && t.level < LEVEL);
-        self.0.first().filter(|_| !may_go_back)
+impl Metadata {
+    /// Under a level that this build lacks, the records that follow would be applied in another way.
+    pub fn check_level(&self) -> Result<(), ReadError> {
+        self.topology().map_or(Ok(()), |topology| topology.check_level().map_err(ReadError::Level))
     }
 }
 
@@ -130,10 +131,10 @@ mod tests {
     use super::*;
     use holdfast_proto::v1;
 
-    fn state(level: u32) -> Metadata {
+    fn state() -> Metadata {
         let spec = Some(v1::ClusterSpec { password: "s3cret".to_owned(), ..Default::default() });
         let topology =
-            v1::Topology { level, spec, shards: vec![Default::default()], ..Default::default() };
+            v1::Topology { spec, shards: vec![Default::default()], ..Default::default() };
         let mut snapshot = Vec::new();
         prost::encoding::message::encode(1, &topology, &mut snapshot);
         Metadata::decode_snapshot(&snapshot).unwrap()
@@ -141,20 +142,13 @@ mod tests {
 
     #[test]
     fn only_its_secret_opens_a_snapshot() {
-        let stored = Cipher::new(["one"]).snapshot(&state(LEVEL));
+        let stored = Cipher::new(["one"]).snapshot(&state());
         assert!(!String::from_utf8_lossy(&stored).contains("s3cret"));
-        assert!(Metadata::decode_snapshot(&stored).is_err(), "an older build must stop");
-        assert_eq!(Cipher::new(["two", "one"]).read(&stored), Ok(state(LEVEL)));
+        assert!(Metadata::decode_snapshot(&stored).is_err(), "it is not taken for a plain one");
+        assert_eq!(Cipher::new(["two", "one"]).read(&stored), Ok(state()));
         assert_eq!(Cipher::new(["two"]).read::<Metadata>(&stored), Err(ReadError::UnknownKey));
         for damaged in (1..stored.len()).map(|len| &stored[..len]).chain([&[0; 64][..]]) {
             assert_eq!(Cipher::new(["one"]).read::<Metadata>(damaged), Err(ReadError::Damaged));
         }
-    }
-
-    #[test]
-    fn an_upgrade_can_be_taken_back_until_the_level_rises() {
-        let (cipher, old) = (Cipher::new(["one"]), state(LEVEL - 1));
-        assert_eq!(cipher.snapshot(&old), old.encode_snapshot());
-        assert_eq!(cipher.read(&old.encode_snapshot()), Ok(old));
     }
 }

@@ -444,7 +444,7 @@ impl Round<'_> {
             && (can_be_remade || self.view.has_caught_up(shard, leaver))
             && !voters.contains(&heir.raft_id)
             && sites::choose(self.view, shard, Some(heir.raft_id())).is_err();
-        is_due.then(|| self.return_place(shard, heir, leaver, &self.view.knowing_returned_places))
+        is_due.then(|| Self::return_place(shard, heir, leaver))
     }
 
     /// Those who were to stay have no majority any more. Then the leaver cannot go, and none of them can be
@@ -467,7 +467,7 @@ impl Round<'_> {
         };
         let failed = places(shard).find(has_failed)?;
         let is_due = places(shard).filter(|replica| !has_failed(replica)).count() < quorum(shard);
-        is_due.then(|| self.return_place(shard, failed, leaver, &self.view.knowing_kept_copies))
+        is_due.then(|| Self::return_place(shard, failed, leaver))
     }
 
     fn stands_still_and_votes(&self, shard: &v1::ShardInfo, replica: &v1::ReplicaInfo) -> bool {
@@ -492,8 +492,7 @@ impl Round<'_> {
         let is_due = places(shard).count() > self.view.topology.spec.as_ref()?.replicas as usize
             && !is_changing_besides(shard, Some(raft_id))
             && !voters.contains(&raft_id)
-            && live.count() > voters.len() / 2
-            && self.view.unknowing(&self.view.knowing_kept_copies).is_none();
+            && live.count() > voters.len() / 2;
         let command = Command::GiveUpPlace(GiveUpPlace {
             shard: shard.id,
             expected_epoch: shard.epoch,
@@ -519,20 +518,11 @@ impl Round<'_> {
             .then_some(voters)
     }
 
-    /// Once all sentinels are `knowing`: an older build would pass over the record, and have other metadata from then on.
     fn return_place(
-        &self,
         shard: &v1::ShardInfo,
         from: &v1::ReplicaInfo,
         leaver: &v1::ReplicaInfo,
-        knowing: &BTreeSet<SentinelId>,
     ) -> Next {
-        if let Some(id) = self.view.unknowing(knowing) {
-            return Next::Wait(format!(
-                "the copy on node {} stays when sentinel {id} is there with the present build",
-                leaver.node
-            ));
-        }
         let command =
             ReturnPlace { shard: shard.id, expected_epoch: shard.epoch, raft_id: from.raft_id };
         let what = format!("the copy on node {} stays", leaver.node);

@@ -552,15 +552,6 @@ fn a_place_stays_with_the_heir_unless_all_is_as_before_and_every_sentinel_unders
         spoil(&mut cluster);
         assert_eq!(cluster.until(900), None);
     }
-    let mut cluster = with_a_lost_heir();
-    let topology = topology_mut(&mut cluster.view);
-    topology.sentinels = (1..=3).map(|id| v1::SentinelInfo { id, ..Default::default() }).collect();
-    topology.sentinel_leader = 1;
-    cluster.view.knowing_returned_places.insert(SentinelId(2));
-    assert_eq!(cluster.until(900), None);
-    assert!(cluster.progress().contains("sentinel 3"), "{}", cluster.progress());
-    cluster.view.knowing_returned_places.insert(SentinelId(3));
-    assert_matches!(cluster.until(901), Some((_, Command::ReturnPlace(_))));
 }
 
 #[test]

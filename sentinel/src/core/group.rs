@@ -315,7 +315,7 @@ impl<T> Group<T> {
     /// By order of an operator.
     pub fn propose_for(&mut self, now: Now, author: String, command: Command, asker: T) {
         let record = LogRecord { time_ms: now.unix_ms, command: Some(command), author };
-        let data = self.cipher.entry(&record, &self.state.metadata);
+        let data = self.cipher.entry(&record);
         if self.is_leader()
             && let Err(rejection) = self.rehearse(&record, &data)
             && data.len() > LONG_ENTRY_BYTES
@@ -505,6 +505,7 @@ impl<T> Group<T> {
                 self.log_bytes += self.state.metadata.bytes_reread_by(&record);
                 let applied = Arc::make_mut(&mut self.state.metadata).apply(&record);
                 tracing::debug!(index = %entry.index, ?applied, "applied");
+                self.state.metadata.check_level()?;
                 Some(applied)
             }
         };

@@ -27,9 +27,6 @@ impl Levels {
         view: &ClusterView,
     ) -> Option<Command> {
         let level = known_by_all(view).filter(|level| *level > view.topology.level);
-        // A level also changes what the sentinels write.
-        let level = level.filter(|_| view.old_sentinels.is_empty());
-        let level = level.filter(|level| *level < 4 || view.below_level_4.is_empty());
         let Some(level) = level.filter(|_| !view.topology.shards.is_empty()) else {
             self.known = None;
             return None;
@@ -78,15 +75,6 @@ mod tests {
         assert_eq!(levels.next(PATIENCE, PATIENCE, &view), raised);
         topology_mut(&mut view).level = 2;
         assert_eq!(levels.next(2 * PATIENCE, PATIENCE, &view), None);
-    }
-
-    #[test]
-    fn an_older_sentinel_holds_it() {
-        let (mut view, mut levels) = (three_nodes(), Levels::default());
-        (1..=3).for_each(|node| set(&mut view, node, 4));
-        view.below_level_4.insert(holdfast_proto::ids::SentinelId(2));
-        levels.next(ms(0), PATIENCE, &view);
-        assert_eq!(levels.next(PATIENCE, PATIENCE, &view), None);
     }
 
     #[test]

@@ -255,11 +255,6 @@ impl Observer {
         self.leader.as_ref().map(|(_, leader)| leader.move_totals()).unwrap_or_default()
     }
 
-    /// A proxy could not follow slots that move.
-    pub fn note_old_proxy(&mut self, proxy: ProxyId) {
-        self.view.old_proxies.insert(proxy);
-    }
-
     /// See [`ClusterView::proxy_rules`].
     pub fn note_proxy_rules(&mut self, proxy: ProxyId, rules: Option<String>) {
         self.view.proxy_rules.insert(proxy, rules);
@@ -341,16 +336,6 @@ impl Observer {
             Input::Group(published) => self.follow(now.monotonic, &published, out),
             Input::Opinion(opinion) => {
                 let sender = SentinelId(opinion.sentinel);
-                for (set, belongs) in [
-                    (&mut self.view.old_sentinels, !opinion.knows_moves),
-                    (&mut self.view.below_level_4, !opinion.knows_level_4),
-                    (&mut self.view.knowing_returned_places, opinion.knows_returned_places),
-                    (&mut self.view.knowing_kept_copies, opinion.knows_kept_copies),
-                    (&mut self.view.knowing_worker_floor, opinion.knows_worker_floor),
-                ] {
-                    set.remove(&sender);
-                    set.extend(belongs.then_some(sender));
-                }
                 if Some(SentinelId(opinion.sentinel)) == self.known_leader
                     && !opinion.stored.is_empty()
                 {

@@ -22,10 +22,6 @@ const IDS_AHEAD_MIN: u64 = 1024;
 const SHARDS_SERVE_WITHIN: Duration = Duration::from_secs(60);
 /// Ids leap by less than this: what time does in a quarter of an hour.
 const LEAP_SPREAD: u64 = 1 << 16;
-/// Every build that knows this behaviour level heeds a floor.
-const FLOOR_LEVEL: u32 = 18;
-/// And with this one, that a proxy has another address. Below it that becomes a new proxy.
-const MOVES_LEVEL: u32 = 30;
 
 const NEVER_GIVEN: u64 = u64::MAX;
 
@@ -51,8 +47,7 @@ pub fn register(
     let was_there = |it: &v1::ProxyInfo| {
         it.id == request.proxy_id && request.former_admin_addrs.contains(&it.admin_addr)
     };
-    let has_moved =
-        view.topology.level >= MOVES_LEVEL && view.topology.proxies.iter().any(was_there);
+    let has_moved = view.topology.proxies.iter().any(was_there);
     let v1::RegisterProxyRequest { client_addr, admin_addr, workers, keeps, tls, .. } = request;
     // Like one that was retired it becomes a new proxy. Or each of the two would retire the other's workers, for good.
     let is_taken = !has_moved && is_of_another(&view.topology, request.proxy_id, &admin_addr);
@@ -154,12 +149,6 @@ fn leap(now: Now, view: &ClusterView) -> Option<u64> {
 /// A shard refuses every session up to the last id that it has retired, whoever told it to. A worker with the id of one that
 /// has written to it would be given that one's replies.
 fn worker_floor(now: Now, view: &ClusterView) -> u64 {
-    // An older build would give other ids for the same record.
-    let is_heeded =
-        view.topology.level >= FLOOR_LEVEL || view.unknowing(&view.knowing_worker_floor).is_none();
-    if !is_heeded {
-        return 0;
-    }
     let replicas = view.nodes.values().flat_map(|node| &node.replicas);
     let floors = replicas.map(|it| it.last_worker).chain(leap(now, view));
     floors.filter(|id| *id <= FLOOR_MAX).max().unwrap_or(0)
@@ -203,10 +192,9 @@ mod tests {
 
     #[test]
     fn a_proxy_whose_machine_has_another_address_stays_who_it_is() {
-        let registered_at = |level, former: &str| {
+        let registered_from = |former: &str| {
             let mut view = three_nodes();
             let topology = topology_mut(&mut view);
-            topology.level = level;
             topology.proxies =
                 vec![v1::ProxyInfo { id: 5, admin_addr: "b:1".to_owned(), ..Default::default() }];
             let request = v1::RegisterProxyRequest {
@@ -220,22 +208,15 @@ mod tests {
                 other => panic!("{other:?}"),
             }
         };
-        assert_eq!(registered_at(30, "b:1"), (5, true));
-        assert_eq!(registered_at(30, "c:1"), (NEVER_GIVEN, false));
-        assert_eq!(registered_at(29, "b:1"), (NEVER_GIVEN, false));
+        assert_eq!(registered_from("b:1"), (5, true));
+        assert_eq!(registered_from("c:1"), (NEVER_GIVEN, false));
     }
 
     #[test]
     fn workers_begin_above_what_any_shard_has_retired() {
         let mut view = three_nodes();
-        topology_mut(&mut view).sentinels = vec![v1::SentinelInfo { id: 2, ..Default::default() }];
         status_mut(&mut view, 2).last_worker = 70_000;
         status_mut(&mut view, 3).last_worker = u64::MAX;
-        assert_eq!(floor(ms(0), &view, 4), Some(0));
-        let mut later = view.clone();
-        topology_mut(&mut later).level = FLOOR_LEVEL;
-        assert_eq!(floor(ms(0), &later, 4), Some(70_000), "though a sentinel is away");
-        view.knowing_worker_floor.insert(SentinelId(2));
         assert_eq!(floor(ms(0), &view, 4), Some(70_000));
     }
 
@@ -263,7 +244,6 @@ mod tests {
     #[test]
     fn ids_that_are_ahead_of_time_leap_while_a_shard_cannot_tell_which_it_knows() {
         let mut view = three_nodes();
-        topology_mut(&mut view).level = FLOOR_LEVEL;
         let floor_at = |view: &ClusterView, unix_ms, proxy_id| {
             let now = Now { monotonic: ms(2_000) + SHARDS_SERVE_WITHIN, unix_ms };
             let request = v1::RegisterProxyRequest { proxy_id, ..Default::default() };

@@ -216,10 +216,6 @@ fn is_unmade(replica: &v1::ReplicaInfo) -> bool {
 /// The order to restore a shard from its backups, whatever it has; `None`: no node can. For several copies an operator
 /// gives it: that all are gone at once is rather a mistake, such as volumes that are not mounted.
 pub fn from_backups(view: &ClusterView, shard: &v1::ShardInfo) -> Option<RefoundShard> {
-    // Builds of the first level would reject the order, and their metadata would differ.
-    if view.topology.level < 2 {
-        return None;
-    }
     let node = |id: NodeId| view.topology.nodes.iter().find(|node| node.id() == id);
     let own = |unmade| {
         let replicas = shard.replicas.iter().filter(move |r| is_unmade(r) == unmade);
@@ -389,7 +385,6 @@ mod tests {
     fn a_damaged_only_copy_is_restored_on_its_own_node() {
         let mut view = three_nodes();
         let topology = topology_mut(&mut view);
-        topology.level = 2;
         topology.shards[0].replicas = vec![topology.shards[0].replicas[1]];
         topology.nodes[1].stores_backups = true;
         view.nodes.values_mut().for_each(|node| node.replicas.clear());
@@ -404,7 +399,7 @@ mod tests {
         for (role, has_choice) in [(ReplicaRole::Voter, false), (ReplicaRole::Reserve, true)] {
             let mut view = broken(&[1, 2]);
             let topology = topology_mut(&mut view);
-            (topology.level, topology.nodes[2].stores_backups) = (2, true);
+            topology.nodes[2].stores_backups = true;
             topology.shards[0].replicas[2].role = role.into();
             let found = look(&view, &[]);
             assert_eq!((found.copies.len(), &*found.refusal), (1, ""));
@@ -524,7 +519,6 @@ mod tests {
     fn a_shard_without_slots_goes_on_without_any_of_its_copies() {
         let mut view = broken(&[1, 2, 3]);
         let topology = topology_mut(&mut view);
-        topology.level = 2;
         topology.shards[0].slots = vec![v1::SlotRange { first: 0, last: 9 }];
         let heartbeat_addr = "db4:7003".to_owned();
         let spare =
@@ -548,7 +542,6 @@ mod tests {
             let mut view = broken(gone);
             verdict(&mut view, 3, Verdict::ObjectivelyDown { hard: true });
             let topology = topology_mut(&mut view);
-            topology.level = 2;
             topology.shards[0].slots = vec![v1::SlotRange { first: 0, last: 9 }];
             let heartbeat_addr = "db4:7003".to_owned();
             let spare =

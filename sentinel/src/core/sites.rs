@@ -527,7 +527,6 @@ mod tests {
     fn with_lost_shard() -> ClusterView {
         let mut view = with_spares(&["a", "a", "a"]);
         let topology = topology_mut(&mut view);
-        topology.level = 2;
         topology.nodes[..5].iter_mut().for_each(|node| node.stores_backups = true);
         let replicas = vec![v1::ReplicaInfo { node: 9, raft_id: 19, ..Default::default() }];
         topology.shards.push(v1::ShardInfo { id: 2, replicas, ..Default::default() });

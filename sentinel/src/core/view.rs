@@ -117,17 +117,6 @@ pub struct ClusterView {
     pub awaited_in_archive: BTreeMap<RaftId, u64>,
     /// The last archived entry of each shard whose archiving works.
     pub archived: BTreeMap<ShardId, u64>,
-    /// Whose builds know nothing of moves of slots. The behaviour level speaks for nodes only.
-    pub old_proxies: BTreeSet<ProxyId>,
-    pub old_sentinels: BTreeSet<SentinelId>,
-    /// Who has said that its build applies the record by which a place is given back.
-    pub knowing_returned_places: BTreeSet<SentinelId>,
-    /// And that it does so for a voter's place too, and lets a learner's be given up.
-    pub knowing_kept_copies: BTreeSet<SentinelId>,
-    /// And that it gives worker ids above those that shards have retired.
-    pub knowing_worker_floor: BTreeSet<SentinelId>,
-    /// Whose builds would give other worker ids from behaviour level 4 on.
-    pub below_level_4: BTreeSet<SentinelId>,
     /// The co-location rules that proxies have said they go by; `None`: its build does not say.
     pub proxy_rules: BTreeMap<ProxyId, Option<String>>,
 }
@@ -262,7 +251,6 @@ impl ClusterView {
             return;
         }
         self.topology = Arc::clone(topology);
-        self.old_proxies.retain(|id| topology.proxies.iter().any(|proxy| proxy.id() == *id));
         self.proxy_rules.retain(|id, _| topology.proxies.iter().any(|proxy| proxy.id() == *id));
         self.nodes.retain(|id, _| topology.nodes.iter().any(|node| node.id() == *id));
         for node in &topology.nodes {
@@ -336,12 +324,6 @@ impl ClusterView {
 
     pub fn shard(&self, id: ShardId) -> Option<&v1::ShardInfo> {
         self.topology.shards.iter().find(|s| s.id() == id)
-    }
-
-    /// A sentinel beside the leader that is not among the `knowing`.
-    pub fn unknowing(&self, knowing: &BTreeSet<SentinelId>) -> Option<u64> {
-        let mut all = self.topology.sentinels.iter().map(|sentinel| sentinel.id);
-        all.find(|id| *id != self.topology.sentinel_leader && !knowing.contains(&SentinelId(*id)))
     }
 
     /// Whether a replica was last heard to run on a folder that was put back.

@@ -25,10 +25,9 @@ pub(crate) struct Pending {
 }
 
 impl Pending {
-    /// The count after one more delivery. It stays at the number by which XNACK marks an entry as hopeless; at
-    /// level 1 it went on.
-    pub(crate) fn one_more(deliveries: u64, level: u16) -> u64 {
-        deliveries.wrapping_add(u64::from(deliveries != i64::MAX as u64 || level < 2))
+    /// The count after one more delivery. It stays at the number by which XNACK marks an entry as hopeless.
+    pub(crate) fn one_more(deliveries: u64) -> u64 {
+        deliveries.wrapping_add(u64::from(deliveries != i64::MAX as u64))
     }
 }
 
@@ -603,14 +602,6 @@ impl Groups {
     /// The log may get entries that are pending already.
     pub(super) fn note_setback(&mut self) {
         self.setbacks += 1;
-    }
-
-    /// What [`Self::memory`] of a copy has that builds below level 22 did not count.
-    pub(super) fn memory_since_level_22(&self) -> usize {
-        let list = |each| allocated(self.list.len() * each);
-        let trees: usize = self.list.iter().map(|group| group.released.roots_memory()).sum();
-        trees + list(size_of::<Group>())
-            - list(size_of::<Group>() - size_of::<(u64, Option<StreamId>)>())
     }
 
     /// Adds a group; `false` if the name is taken.

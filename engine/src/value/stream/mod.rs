@@ -83,19 +83,11 @@ impl Stream {
         self.log.last_id = id;
     }
 
-    /// What [`Aggregate::memory`] of a copy was in builds below level 22: scripts have seen that.
-    pub(crate) fn memory_before_level_22(&self) -> usize {
-        let producers = self.producers();
-        self.memory() + producers.map_or(0, Producers::memory_before_level_22)
-            - producers.map_or(0, Producers::memory)
-            - self.groups().map_or(0, Groups::memory_since_level_22)
-    }
-
     /// Deletes entries from the front; returns how many.
-    pub(crate) fn trim(&mut self, trim: Trim, references: References, level: u16) -> u64 {
+    pub(crate) fn trim(&mut self, trim: Trim, references: References) -> u64 {
         let Self { log, groups, .. } = self;
         // A checkpoint does not say whether there once were groups.
-        match (references, groups.as_mut().filter(|groups| level < 3 || groups.len() > 0)) {
+        match (references, groups.as_mut().filter(|groups| groups.len() > 0)) {
             (References::Keep, _) | (_, None) => log.trim(trim),
             (References::Delete, Some(groups)) => log.trim_some(trim, |id| {
                 groups.forget(id);

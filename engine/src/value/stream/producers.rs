@@ -94,14 +94,6 @@ impl Producers {
         allocated(size_of::<Self>()) + root + self.memory
     }
 
-    /// What builds below level 22 took it for.
-    pub(super) fn memory_before_level_22(&self) -> usize {
-        let producers = self.iter().map(|(name, entries)| {
-            name.len() + 128 + entries.map(|(entry, _)| 2 * entry.len() + 64).sum::<usize>()
-        });
-        allocated(size_of::<Self>()) + producers.sum::<usize>()
-    }
-
     pub(crate) fn len(&self) -> usize {
         self.by_name.len()
     }

@@ -48,7 +48,7 @@ impl Released {
         self.ids.len() * ENTRY_BYTES + self.roots_memory()
     }
 
-    pub(super) fn roots_memory(&self) -> usize {
+    fn roots_memory(&self) -> usize {
         if self.ids.is_empty() { 0 } else { ROOTS_BYTES }
     }
 }

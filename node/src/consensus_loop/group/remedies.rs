@@ -155,8 +155,7 @@ impl Group {
         let place @ Place { index, record } = shared.mark.get()?.busy()?;
         let members = self.replica.progress();
         let others = members.iter().filter(|it| it.voter && it.raft_id != shared.raft_id);
-        let may = shared.level() >= SetAside::BACKLOG_LEVEL
-            && self.serves
+        let may = self.serves
             && index > self.replica.own_entry()
             && self.impasse.would_spare(place, others.map(|it| it.raft_id));
         if !may {
@@ -246,8 +245,7 @@ impl Group {
             Some(WayOut::SetAside(Place { index, record })) => {
                 let level = shell.level.max(shared.level());
                 // Each further one would cost processes again. Nobody has begun with those either.
-                let with_rest = level >= SetAside::REST_LEVEL
-                    && standstill.of_clients
+                let with_rest = standstill.of_clients
                     && !self.impasse.is_ordered(index)
                     && shared.mark.get().is_some_and(|mark| mark.was_decided_after(index));
                 let record = if with_rest { SetAside::REST } else { record };
@@ -307,9 +305,7 @@ impl Group {
             let others = members.iter().map(|member| member.raft_id);
             let is_own = self.serves && first.index > self.replica.own_entry();
             let is_inherited = shared.backlog.inherited(term).is_some_and(|from| from <= first.index);
-            // Replicas reckon with it from the first entry of that level on.
-            let may = shared.level() >= SetAside::BACKLOG_LEVEL
-                && term == self.term
+            let may =  term == self.term
                 && (is_own || is_inherited)
                 && self.impasse.are_all_before(first, others.filter(|id| *id != shared.raft_id));
             let decision = SetAside::backlog(first.index, first.record);

@@ -2,15 +2,12 @@
 //!
 //! A shard keeps the keys of a co-location rule among the others, by the slots of their names. So the first *pass*
 //! leaves them out, and one for each slot that rules name walks the whole shard of that slot.
-//!
-//! Until slots can move the walk is shard by shard, with the cursors that proxies of older builds have too.
 
 use super::scatter::Part;
 use crate::core::index::ShardIndex;
 use crate::core::{WorkerCore, respond};
 use bytes::{Bytes, BytesMut};
 use holdfast_proto::frame::flags;
-use holdfast_proto::migration;
 use holdfast_proto::resp::{RawRequest, encode, reply};
 use holdfast_proto::slot::{SLOT_COUNT, Slot};
 use std::collections::BTreeSet;
@@ -23,19 +20,13 @@ const SHARD_MASK: u64 = (1 << SHARD_BITS) - 1;
 const PASS_SHIFT: u32 = INNER_BITS + SHARD_BITS;
 
 /// What was asked of a shard.
-pub(super) enum ScanStep {
-    BySlot {
-        db: u16,
-        pass: u64,
-        /// The low bits of the shard's id.
-        mark: u64,
-        /// Where the slots of another shard begin.
-        end: Option<Slot>,
-    },
-    ByShard {
-        ordinal: u64,
-        shards: u64,
-    },
+pub(super) struct ScanStep {
+    db: u16,
+    pass: u64,
+    /// The low bits of the shard's id.
+    mark: u64,
+    /// Where the slots of another shard begin.
+    end: Option<Slot>,
 }
 
 fn number(text: &[u8]) -> Option<u64> {
@@ -62,10 +53,7 @@ impl WorkerCore {
         let step = match is_by_slot(request) {
             true => self.step_by_slot(db, cursor),
             // Any other cursor is of a time before: SCAN may repeat keys, and must not miss any.
-            false if self.topology.level >= migration::LEVEL.into() => {
-                self.step_by_slot(db, 1 << PASS_SHIFT)
-            }
-            false => self.step_by_shard(cursor),
+            false => self.step_by_slot(db, 1 << PASS_SHIFT),
         };
         let (step, shard, inner) = step.ok_or(respond::SLOT_NOT_SERVED)?;
         let mut body = BytesMut::with_capacity(request.raw.len() + 8);
@@ -74,16 +62,6 @@ impl WorkerCore {
         encode::bulk_integer(&mut body, inner as i64);
         request.iter().skip(2).for_each(|arg| encode::bulk(&mut body, arg));
         Ok((step, (shard, self.upstream.map().keyless_slot(shard), body.freeze(), flags::KEYLESS)))
-    }
-
-    fn step_by_shard(&self, cursor: u64) -> Option<(ScanStep, ShardIndex, u64)> {
-        let (shards, ordinal) = (self.upstream.map().serving_shards(), cursor & SHARD_MASK);
-        let shard = shards.get(ordinal as usize).or_else(|| shards.last())?;
-        Some((
-            ScanStep::ByShard { ordinal, shards: shards.len() as u64 },
-            *shard,
-            cursor >> SHARD_BITS,
-        ))
     }
 
     fn step_by_slot(&self, db: u16, cursor: u64) -> Option<(ScanStep, ShardIndex, u64)> {
@@ -95,7 +73,7 @@ impl WorkerCore {
         let stayed = cursor >> INNER_BITS & SHARD_MASK == mark;
         let inner = if stayed { cursor % (1 << INNER_BITS) } else { slot.get().into() };
         let end = map.end_of_run(slot).filter(|_| pinned.is_none());
-        Some((ScanStep::BySlot { db, pass, mark, end }, shard, inner))
+        Some((ScanStep { db, pass, mark, end }, shard, inner))
     }
 
     /// Whose pinned keys a pass is for.
@@ -112,29 +90,16 @@ impl WorkerCore {
         let inner = number(inner.as_bytes()?)?;
         let mut keys: Vec<&[u8]> =
             keys.as_array()?.iter().filter_map(|key| key.as_bytes()).collect();
-        let cursor = match *step {
-            ScanStep::ByShard { ordinal, .. } if inner > 0 => inner << SHARD_BITS | ordinal,
-            ScanStep::ByShard { ordinal, shards } => {
-                if ordinal + 1 < shards {
-                    ordinal + 1
-                } else {
-                    0
-                }
+        let ScanStep { db, pass, mark, end } = *step;
+        let (rules, pinned) = (&self.settings.colocation_rules, self.slot_of_pass(pass));
+        let is_within = |slot| end.is_none_or(|end| slot < end);
+        keys.retain(|key| rules.pinned_slot(db, key) == pinned && is_within(Slot::of_key(key)));
+        let cursor = match end {
+            _ if inner > 0 && is_within(slot_of(inner)) => {
+                pass << PASS_SHIFT | mark << INNER_BITS | inner
             }
-            ScanStep::BySlot { db, pass, mark, end } => {
-                let (rules, pinned) = (&self.settings.colocation_rules, self.slot_of_pass(pass));
-                let is_within = |slot| end.is_none_or(|end| slot < end);
-                keys.retain(|key| {
-                    rules.pinned_slot(db, key) == pinned && is_within(Slot::of_key(key))
-                });
-                match end {
-                    _ if inner > 0 && is_within(slot_of(inner)) => {
-                        pass << PASS_SHIFT | mark << INNER_BITS | inner
-                    }
-                    Some(end) => pass << PASS_SHIFT | u64::from(end.get()),
-                    None => self.slot_of_pass(pass + 1).map_or(0, |_| (pass + 1) << PASS_SHIFT),
-                }
-            }
+            Some(end) => pass << PASS_SHIFT | u64::from(end.get()),
+            None => self.slot_of_pass(pass + 1).map_or(0, |_| (pass + 1) << PASS_SHIFT),
         };
         let mut out = BytesMut::with_capacity(part.len() + 16);
         encode::array(&mut out, 2);

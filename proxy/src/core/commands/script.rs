@@ -21,7 +21,7 @@ use crate::core::upstream::{Draft, READ_COMMAND, WRITE_COMMAND};
 use crate::core::upstream::{Handle, Owner};
 use crate::core::{WorkerCore, respond, stats};
 use bytes::{Bytes, BytesMut};
-use holdfast_proto::acl::{RULES_LEVEL, split_caller};
+use holdfast_proto::acl::split_caller;
 use holdfast_proto::command::CommandSpec;
 use holdfast_proto::frame::flags;
 use holdfast_proto::resp::{Args, RawRequest, encode, parse_array};
@@ -195,7 +195,7 @@ impl WorkerCore {
     }
 
     fn sends_rules(&self) -> bool {
-        !self.settings.colocation_rules.is_empty() && self.topology.level >= RULES_LEVEL.into()
+        !self.settings.colocation_rules.is_empty()
     }
 
     /// Flags of a frame with a script. With one shard, a script may touch whatever it likes; so may one whose keys are

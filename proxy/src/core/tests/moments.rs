@@ -15,7 +15,7 @@ fn told_before_write(world: &mut World) -> Option<u64> {
 
 #[test]
 fn what_one_shard_said_goes_ahead_of_the_next_write_to_another() {
-    let mut world = World::with(v1::Topology { level: 2, ..topology(2, "") });
+    let mut world = World::new(2);
     world.push(0, Response::Moment { unix_ms: 5000 });
     world.push(1, Response::Moment { unix_ms: 4990 });
     assert_eq!(told_before_write(&mut world), Some(5000));
@@ -23,11 +23,4 @@ fn what_one_shard_said_goes_ahead_of_the_next_write_to_another() {
     world.pass(1100, &[0, 1, 2]);
     world.push(0, Response::Moment { unix_ms: 30 });
     assert_eq!(told_before_write(&mut world), Some(30), "clocks were set back");
-}
-
-#[test]
-fn nodes_that_may_not_know_moments_are_told_none() {
-    let mut world = World::with(v1::Topology { level: 1, ..topology(2, "") });
-    world.push(0, Response::Moment { unix_ms: 5000 });
-    assert_eq!(told_before_write(&mut world), None);
 }

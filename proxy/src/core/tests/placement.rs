@@ -247,7 +247,7 @@ fn the_operator_is_told_what_needs_its_slots_on_one_shard() {
 
 #[test]
 fn scripts_take_the_rules_along_and_keep_to_their_slots() {
-    let mut topology = v1::Topology { level: 6, ..topology(2, "") };
+    let mut topology = topology(2, "");
     let rules = ("colocation-rules".to_owned(), "prefix bull: slot 1".to_owned());
     topology.spec.as_mut().unwrap().settings.extend([rules]);
     let mut world = World::with(topology);

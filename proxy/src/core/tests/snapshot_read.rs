@@ -5,7 +5,7 @@ use super::*;
 use holdfast_proto::snapshot_read::{Question, Step, Trailer, Version};
 
 fn two_shards() -> (World, ClientKey, [String; 2]) {
-    let mut world = World::with(v1::Topology { level: 2, ..topology(2, "") });
+    let mut world = World::new(2);
     let client = world.client();
     (world, client, [1, 2].map(|shard| key_of_shard(shard, 2)))
 }

@@ -12,8 +12,6 @@ use holdfast_proto::v1;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// From this behaviour level on all nodes know the frames.
-const LEVEL: u32 = 2;
 /// After this long every clock has passed a moment, or it came from a wrong one.
 const BINDS_US: u64 = 1_000_000;
 
@@ -48,7 +46,7 @@ impl LatestMoment {
 
 impl Upstream {
     pub(super) fn configure_moments(&mut self, topology: &v1::Topology) {
-        self.tells_moments = topology.shards.len() > 1 && topology.level >= LEVEL;
+        self.tells_moments = topology.shards.len() > 1;
         for link in self.links.indices() {
             if self.links[link].state == LinkState::Ready {
                 self.tell_moment(link);

@@ -113,7 +113,6 @@ impl Access {
     pub(super) fn apply(
         &mut self,
         time_ms: u64,
-        level: u32,
         spec: &mut v1::ClusterSpec,
         step: &Step,
     ) -> Result<Note, Rejection> {
@@ -142,7 +141,7 @@ impl Access {
             Step::DeleteGroup(name) => {
                 Ok(Some(("users", groups::delete(&mut self.groups, name).map_err(invalid)?)))
             }
-            Step::Rotate(rotation) => self.rotate(time_ms, level, spec, rotation),
+            Step::Rotate(rotation) => self.rotate(time_ms, spec, rotation),
             Step::ExpireMs(until) => Ok(self.expire(spec, *until)),
         }
     }
@@ -212,7 +211,6 @@ impl Access {
     fn rotate(
         &mut self,
         time_ms: u64,
-        level: u32,
         spec: &mut v1::ClusterSpec,
         rotation: &v1::PasswordRotation,
     ) -> Result<Note, Rejection> {
@@ -243,9 +241,7 @@ impl Access {
         }
         rules.apply(&format!("#{new}")).map_err(|error| invalid(error.to_string()))?;
         let stem = format!("{OLD}{}-", time_ms / 1000);
-        // Below that level two users who were rotated in one second got the same names.
-        let is_unique = level >= 22;
-        let given = self.credentials.iter().filter(|_| is_unique);
+        let given = self.credentials.iter();
         let last = given.filter_map(|it| it.name.strip_prefix(&stem)?.parse::<u32>().ok()).max();
         for (number, hash) in (u64::from(last.unwrap_or(0)) + 1..).zip(old) {
             if *keep_until_ms == 0 {
@@ -623,17 +619,15 @@ mod tests {
 
     #[test]
     fn former_passwords_of_one_second_have_names_of_their_own() {
-        for (level, numbers) in [(21, [1, 1]), (22, [1, 2])] {
-            let (mut access, mut spec) = (Access::default(), v1::ClusterSpec::default());
-            for user in ["ann", "bob"].map(str::to_owned) {
-                spec.users.insert(user.clone(), User::with_password("old").describe());
-                let rotation =
-                    v1::PasswordRotation { user, password: "new".to_owned(), keep_until_ms: 9000 };
-                access.apply(1000, level, &mut spec, &Step::Rotate(rotation)).unwrap();
-            }
-            let names: Vec<_> = access.former().map(|it| it.name.clone()).collect();
-            assert_eq!(names, numbers.map(|number| format!("old-1-{number}")));
+        let (mut access, mut spec) = (Access::default(), v1::ClusterSpec::default());
+        for user in ["ann", "bob"].map(str::to_owned) {
+            spec.users.insert(user.clone(), User::with_password("old").describe());
+            let rotation =
+                v1::PasswordRotation { user, password: "new".to_owned(), keep_until_ms: 9000 };
+            access.apply(1000, &mut spec, &Step::Rotate(rotation)).unwrap();
         }
+        let names: Vec<_> = access.former().map(|it| it.name.clone()).collect();
+        assert_eq!(names, ["old-1-1", "old-1-2"]);
     }
 
     #[test]
@@ -642,7 +636,7 @@ mod tests {
         let (user, password) = (DEFAULT_USER.to_owned(), "new".to_owned());
         let rotation = Step::Rotate(v1::PasswordRotation { user, password, keep_until_ms: 2000 });
         let mut access = Access::default();
-        access.apply(1000, 1, &mut spec, &rotation).unwrap();
+        access.apply(1000, &mut spec, &rotation).unwrap();
         for (password, is_refused) in [("old", true), ("third", false), ("", false)] {
             let mut after = spec.clone();
             after.users.insert(DEFAULT_USER.to_owned(), User::with_password(password).describe());

@@ -124,7 +124,6 @@ impl Metadata {
     fn begin_resharding(&mut self, begin: &BeginResharding) -> Result<(), Rejection> {
         let (mut last_raft_id, begun_ms) = (self.last_raft_id, self.time_ms());
         let topology = self.topology_mut()?;
-        require(topology.level >= migration::LEVEL.into(), "the behaviour level is too low")?;
         require(topology.resharding.is_none(), "another resharding is under way")?;
         let basis = (last_shard_id(topology), topology.last_move_id);
         require(

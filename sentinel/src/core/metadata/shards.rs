@@ -33,7 +33,7 @@ impl Metadata {
             shards.push(v1::ShardInfo {
                 id: at as u32 + 1,
                 replicas: founders(placed, &mut last_raft_id),
-                common_seed: level >= migration::LEVEL.into(),
+                common_seed: true,
                 slots: vec![even_slots(at as u32, spec.shards)],
                 epoch: 1,
                 ..Default::default()
@@ -162,16 +162,13 @@ impl Metadata {
         let topology = self.topology_mut()?;
         let spec = topology.spec.as_ref();
         let mode = spec.map_or(v1::PersistenceMode::Unspecified, |spec| spec.persistence());
-        // One of two copies may have gone on alone. What earlier builds rejected stays in their logs, and rejected.
-        let learners_count = topology.level < 3;
+        // One of two copies may have gone on alone.
         let shard = shard_at_epoch(topology, command.shard, command.expected_epoch)?;
         let takes_part = |raft_id: &u64| command.participants.contains(raft_id);
         let all = shard.replicas.iter().map(|replica| replica.raft_id);
         let left_out: Vec<u64> = all.filter(|raft_id| !takes_part(raft_id)).collect();
         let taking_part = shard.replicas.len() - left_out.len();
-        let voters = places(shard)
-            .filter(|replica| learners_count || replica.role() == ReplicaRole::Voter)
-            .count();
+        let voters = places(shard).filter(|replica| replica.role() == ReplicaRole::Voter).count();
         if taking_part <= voters / 2 || taking_part < command.participants.len() {
             let text = format!("{:?} are no majority of the replicas", command.participants);
             return Err(Rejection::Invalid(text));
@@ -199,9 +196,7 @@ impl Metadata {
         let (mut last_raft_id, backed_up) =
             (self.last_raft_id, self.backups.last_entry(command.shard));
         let topology = self.topology_mut()?;
-        // Earlier builds would leave it out, and their metadata would differ.
-        let (backup_term, backup_index) =
-            backed_up.filter(|_| restores && topology.level >= 25).unwrap_or_default();
+        let (backup_term, backup_index) = backed_up.filter(|_| restores).unwrap_or_default();
         let shard = shard_at_epoch(topology, command.shard, command.expected_epoch)?;
         if restores {
             shard.replicas = vec![v1::ReplicaInfo { node: from.node, ..Default::default() }];

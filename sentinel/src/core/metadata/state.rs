@@ -440,10 +440,7 @@ impl Metadata {
     /// Worker ids also go on with time. The count alone goes back with folders that are put back from old copies, and a
     /// worker with an earlier one's id would be given that one's replies instead of having its writes executed.
     fn worker_ids_passed(&self) -> u64 {
-        match self.topology().is_some_and(|topology| topology.level >= 4) {
-            true => worker_id_at(self.time_ms),
-            false => 0,
-        }
+        worker_id_at(self.time_ms)
     }
 
     fn add_proxy(&mut self, command: &RegisterProxy, workers: Vec<u64>) -> Result<u64, Rejection> {
@@ -625,8 +622,7 @@ impl Metadata {
         let topology = self.topology_field.as_mut().ok_or(Rejection::NotFounded)?;
         let (mut access, mut spec) =
             (self.access.clone(), topology.spec.clone().unwrap_or_default());
-        let Some((kind, text)) = access.apply(self.time_ms, topology.level, &mut spec, step)?
-        else {
+        let Some((kind, text)) = access.apply(self.time_ms, &mut spec, step)? else {
             return Ok(Outcome::Unchanged);
         };
         check_length(&spec)?;

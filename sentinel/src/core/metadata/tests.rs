@@ -291,17 +291,14 @@ fn a_restart_ends_what_was_said_of_it() {
 }
 
 #[test]
-fn a_lone_voter_recovers_from_level_3_on() {
+fn a_lone_voter_recovers() {
     let mut state = cluster();
     let replicas = &mut state.topology_mut().unwrap().shards[0].replicas;
     replicas.truncate(2);
     replicas[1].role = v1::ReplicaRole::Learner.into();
     let alone =
         RecoverShard { shard: 1, expected_epoch: 1, participants: vec![1], ..Default::default() };
-    for level in [2, 3] {
-        state.topology_mut().unwrap().level = level;
-        assert_eq!(apply(&mut state, Command::RecoverShard(alone.clone())).is_ok(), level == 3);
-    }
+    apply(&mut state, Command::RecoverShard(alone)).unwrap();
 }
 
 #[test]
@@ -502,7 +499,7 @@ fn worker_ids_are_never_given_twice() {
 fn nor_are_they_by_sentinels_on_old_folders() {
     let mut old = Metadata::default();
     apply(&mut old, found(1, 1)).unwrap();
-    apply(&mut old, register(v1::NodeInfo { level: 4, ..node("a", 1000, 1) })).unwrap();
+    apply(&mut old, register(node("a", 1000, 1))).unwrap();
     apply(&mut old, create(&[&[1]])).unwrap();
     let given = [60_000, 61_000].map(|time_ms| {
         let record = LogRecord { time_ms, command: Some(proxy(2)), ..Default::default() };

@@ -8,7 +8,6 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use holdfast_proto::ids::{NodeId, ShardId};
-use holdfast_proto::migration::RULES_LEVEL;
 use holdfast_proto::slot::SLOT_COUNT;
 use holdfast_proto::v1;
 use holdfast_proto::v1::MovePhase;
@@ -158,11 +157,6 @@ impl Mover {
         if job.paused {
             self.weights = None;
             return None;
-        }
-        if view.topology.level < RULES_LEVEL.into()
-            && let Some(proxy) = view.proxies_behind_rules().next()
-        {
-            return self.wait(now, format!("{proxy} has not confirmed the co-location rules"));
         }
         if let Some(shard) =
             [next.from(), next.to()].into_iter().find(|it| self.is_behind(view, *it))

@@ -41,17 +41,6 @@ pub fn obstacle(view: &ClusterView) -> Option<String> {
     if topology.shards.is_empty() {
         return Some("the cluster has no shards yet: it waits for its nodes".to_owned());
     }
-    if topology.level < migration::LEVEL.into() {
-        return Some(format!(
-            "slots move from behaviour level {} on, and the cluster is at {}: finish the upgrade first",
-            migration::LEVEL,
-            topology.level
-        ));
-    }
-    let old_proxy = view.old_proxies.first().map(ToString::to_string);
-    if let Some(old) = old_proxy.or_else(|| view.old_sentinels.first().map(ToString::to_string)) {
-        return Some(format!("{old} runs a build that cannot move slots: upgrade it first"));
-    }
     if let Some(job) = &topology.resharding {
         return Some(format!(
             "another resharding is under way ({}): wait with `holdfast shard watch`, or `holdfast shard abort`",

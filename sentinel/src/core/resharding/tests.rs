@@ -31,7 +31,6 @@ fn cluster(shards: u32) -> ClusterView {
         ..topology.shards[0].clone()
     };
     topology.shards = (1..=shards).map(shard).collect();
-    topology.level = holdfast_proto::migration::LEVEL.into();
     topology.spec = Some(v1::ClusterSpec { shards, replicas: 3, ..Default::default() });
     for node in view.nodes.values_mut() {
         node.replicas = (1..=shards)
@@ -231,11 +230,6 @@ fn what_cannot_work_is_refused() {
     assert!(refusal(&view).contains("share of maxmemory"));
     view.nodes.remove(&NodeId(3));
     assert!(refusal(&view).contains("3 copies need 3 nodes"));
-
-    view.old_proxies.insert(ProxyId(4));
-    assert!(refusal(&view).contains("proxy 4"));
-    topology_mut(&mut view).level = 1;
-    assert!(refusal(&view).contains("behaviour level"));
 }
 
 #[test]

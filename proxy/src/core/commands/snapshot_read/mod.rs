@@ -60,9 +60,7 @@ impl WorkerCore {
             Handler::Data => resolved.spec.name != "sort_ro",
             _ => false,
         };
-        names_its_keys
-            && !is_logged(resolved.spec, request)
-            && self.topology.level >= snapshot_read::LEVEL.into()
+        names_its_keys && !is_logged(resolved.spec, request)
     }
 
     pub(super) fn route_snapshot(
