@@ -88,6 +88,7 @@ fn outlive_file_size_limit() -> anyhow::Result<()> {
 
 pub(crate) fn node(args: &DaemonArgs) -> anyhow::Result<()> {
     let mut config = holdfast_node::Config::from_file(&args.config)?;
+    crate::format_1::refuse_node(&config.data_dir)?;
     if let Some(zone) = args.zone.as_ref().filter(|zone| !zone.is_empty()) {
         config.zone.clone_from(zone);
     }
@@ -96,6 +97,7 @@ pub(crate) fn node(args: &DaemonArgs) -> anyhow::Result<()> {
 
 pub(crate) fn sentinel(args: &DaemonArgs) -> anyhow::Result<()> {
     let config = holdfast_sentinel::Config::from_file(&args.config)?;
+    crate::format_1::refuse_sentinel(&config.data_dir)?;
     args.run(&config.log_level.clone(), Heap::Bare, || holdfast_sentinel::run(config))
 }
 

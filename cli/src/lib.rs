@@ -14,6 +14,7 @@ mod deployment;
 mod evictions;
 mod examples;
 mod fill;
+mod format_1;
 mod health;
 mod import;
 mod init;

@@ -16,6 +16,7 @@ mod outages;
 mod plans;
 mod power;
 mod push;
+mod releases;
 mod resharding;
 mod scripts;
 mod snapshot_reads;

@@ -184,7 +184,7 @@ fn a_folder_that_is_not_ours_or_cannot_be_used_is_named() {
         let other = "0c".repeat(16);
         let identity = match role {
             "node" => format!("{{\"cluster-id\":\"{other}\",\"node-id\":1,\"instance\":\"x\"}}"),
-            _ => format!("{{\"cluster_id\":\"{other}\",\"sentinel\":1}}"),
+            _ => serde_json::json!({"cluster_id": other, "sentinel": 1, "standing": "", "raft_id": 1, "founded_ms": 0, "api_addr": ""}).to_string(),
         };
         fs::write(case.data().join("identity.json"), identity).unwrap();
         case.refused_with(&[&folder, "belongs to another cluster"]);

@@ -52,15 +52,11 @@ const TERMS_AHEAD: u64 = 1 << 20;
 struct Owner {
     cluster_id: Hex<16>,
     sentinel: u64,
-    #[serde(default)]
     standing: String,
-    #[serde(default)]
     raft_id: u64,
     /// Of the group whose log this is, once that is committed; 0: not known.
-    #[serde(default)]
     founded_ms: u64,
     /// Where the others reached this sentinel when it last ran; empty: not known.
-    #[serde(default)]
     api_addr: String,
 }
 

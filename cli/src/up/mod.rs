@@ -148,6 +148,7 @@ impl UpArgs {
 }
 
 pub(crate) fn run(args: &UpArgs) -> anyhow::Result<()> {
+    crate::format_1::refuse_cluster(&args.data_dir)?;
     args.shape()?;
     std::fs::create_dir_all(&args.data_dir)
         .with_context(|| format!("create {}", args.data_dir.display()))?;
