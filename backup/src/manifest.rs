@@ -25,10 +25,8 @@ pub struct Manifest {
     /// When the last shard was stored.
     pub ended_ms: u64,
     /// It was made without being asked for, and goes when it has had its time.
-    #[serde(default)]
     pub scheduled: bool,
     /// As they were when it was finished; empty: not known.
-    #[serde(default)]
     pub groups: Vec<Group>,
     /// Logical databases of the cluster.
     pub databases: u32,
@@ -64,7 +62,6 @@ pub struct ShardPart {
     /// The last log entry that is in it.
     pub index: u64,
     /// Of that entry; 0: not known.
-    #[serde(default)]
     pub term: u64,
     /// Unix time in ms of that entry.
     pub time_ms: u64,
@@ -78,7 +75,6 @@ pub struct ShardPart {
     /// Names the backup key that encrypted it.
     pub key_id: String,
     /// See [`founding_of`]; empty: not known.
-    #[serde(default)]
     pub founding: String,
 }
 
@@ -110,12 +106,10 @@ impl Manifest {
             let format = version.format;
             return Err(format!("it has format {format}, this build knows {FORMAT}"));
         }
-        // Earlier builds wrote none.
-        if let Some(checksum) = version.checksum {
-            let text = String::from_utf8_lossy(bytes);
-            if text.split_once(',').is_none_or(|(_, rest)| checksum_of(rest) != checksum) {
-                return Err("its checksum is wrong".to_owned());
-            }
+        let text = String::from_utf8_lossy(bytes);
+        if text.split_once(',').is_none_or(|(_, rest)| Some(checksum_of(rest)) != version.checksum)
+        {
+            return Err("its checksum is wrong".to_owned());
         }
         let manifest: Self = serde_json::from_slice(bytes).map_err(|error| error.to_string())?;
         manifest.check_slots()?;
@@ -312,10 +306,9 @@ mod tests {
             wrong[at] ^= 1;
             assert!(Manifest::parse(&wrong).is_err(), "{}", &text[..=at]);
         }
-        let of_earlier_build = serde_json::to_string(&whole).unwrap();
-        for text in [text.replace('\n', "\r\n"), of_earlier_build] {
-            assert_eq!(Manifest::parse(text.as_bytes()).unwrap(), whole);
-        }
+        assert_eq!(Manifest::parse(text.replace('\n', "\r\n").as_bytes()).unwrap(), whole);
+        let without = serde_json::to_string(&whole).unwrap();
+        assert!(Manifest::parse(without.as_bytes()).unwrap_err().contains("checksum"));
     }
 
     #[test]

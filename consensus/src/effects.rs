@@ -422,7 +422,7 @@ impl Replica {
         match kind {
             MessageType::MsgAppend if self.is_still_under_way(&message) => return,
             MessageType::MsgSnapshot => self.note_snapshot_sent(self.last_tick, message.to),
-            MessageType::MsgTimeoutNow => message.index = self.order_leaves(RaftId(message.to)).0,
+            MessageType::MsgTimeoutNow => message.index = self.order_leaves().0,
             _ => {}
         }
         let mut message = message_to_wire(message);

@@ -12,7 +12,7 @@
 //! Voters make an exception for the election of a hand-over, and the order to hold that may come at any later time. So
 //! a leader that began one has no lease until no such order can make a leader any more. Each names the end of the log,
 //! and is obeyed only by a replica whose log goes no further: once a later entry is committed, nobody who obeys can
-//! win. An earlier build obeys whenever the order comes; after an order to one there is no lease for the rest of the term.
+//! win.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -189,7 +189,7 @@ mod tests {
         answer(&mut rounds, &quick, 101);
         assert_eq!(rounds.length(&cfg), MS(130));
         assert_eq!(asked(&rounds.start(MS(110), Term(3), &cfg)), Some(MS(210)));
-        assert_eq!(asked(&lost[..24]), None, "of an earlier build");
+        assert_eq!(asked(&lost[..24]), None);
     }
 
     #[test]

@@ -74,8 +74,6 @@ pub struct Replica {
     serving: bool,
     transfer: Option<Transfer>,
     pub(crate) rounds: Rounds,
-    /// Members whose builds ignore an order to take over that comes late.
-    drop_late_orders: BTreeSet<RaftId>,
 
     pub(crate) write_number: u64,
     pub(crate) in_flight: VecDeque<InFlight>,
@@ -201,7 +199,6 @@ impl Replica {
             serving: false,
             transfer: None,
             rounds: Rounds::default(),
-            drop_late_orders: BTreeSet::new(),
             // Grows from one incarnation to the next of the same process: a late report of a write
             // of the former one is then no report of ours.
             write_number: cfg.start.as_micros() as u64,

@@ -64,8 +64,6 @@ const HANDSHAKE_MAX: Duration = Duration::from_secs(2);
 const PROBE_ANSWER: u8 = 0;
 /// Probes in a row that may stay unanswered.
 const UNANSWERED_MAX: u32 = 2;
-/// The same for a peer that has never answered one: earlier builds do not, and each new connection costs messages.
-const NEVER_ANSWERED_MAX: u32 = 24;
 
 /// Options of the transport.
 #[derive(Clone)]
@@ -293,7 +291,7 @@ impl TransportHandle {
             peers.insert(*node, Arc::clone(&peer));
             for urgent in [true, false] {
                 let (shared, peer) = (Arc::clone(&self.shared), Arc::clone(&peer));
-                let dialer = Dialer { shared, peer, urgent, unanswered_max: NEVER_ANSWERED_MAX };
+                let dialer = Dialer { shared, peer, urgent };
                 let runtime = if urgent { &self.urgent } else { &self.shared.bulk };
                 runtime.spawn(dialer.run());
             }
@@ -502,8 +500,6 @@ struct Dialer {
     shared: Arc<Shared>,
     peer: Arc<Peer>,
     urgent: bool,
-    /// Of probes.
-    unanswered_max: u32,
 }
 
 impl Dialer {
@@ -514,10 +510,6 @@ impl Dialer {
                 Ok(stream) => {
                     let began = Instant::now();
                     if let Err(error) = self.serve(stream).await {
-                        if error.kind() != io::ErrorKind::TimedOut {
-                            // It may come back with another build.
-                            self.unanswered_max = NEVER_ANSWERED_MAX;
-                        }
                         tracing::debug!(peer = self.peer.node, urgent = self.urgent, %error, "lost a peer");
                     }
                     // A peer that refuses this process does so after a handshake, which costs both.
@@ -565,7 +557,6 @@ impl Dialer {
         let outbox = self.peer.outbox(self.urgent);
         let mut messages = Vec::new();
         let mut out = BytesMut::new();
-        // The first at once: it tells whether the peer's build answers any.
         let mut probes = interval(self.shared.cfg.probe_period);
         // A long write, or a pause of this process, is not the peer's silence.
         probes.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -580,10 +571,10 @@ impl Dialer {
                             // Such as an echo, which would answer each probe for good.
                             return Err(invalid("something else listens at its address"));
                         }
-                        (unanswered, self.unanswered_max) = (0, UNANSWERED_MAX);
+                        unanswered = 0;
                     }
                     _ = probes.tick() => {
-                        if unanswered >= self.unanswered_max {
+                        if unanswered >= UNANSWERED_MAX {
                             self.shared.events.unreachable(self.peer.node);
                             return Err(io::Error::new(io::ErrorKind::TimedOut, "no probe is answered"));
                         }

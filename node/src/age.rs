@@ -183,7 +183,7 @@ async fn ask(sentinels: SentinelClient, addr: String, instance: String) -> v1::F
     loop {
         match sentinels.remember_folder(&addr, &instance).await {
             Ok(known) => return known,
-            // An earlier build. One of another cluster knows nothing of this folder, and is as good as away.
+            // One of another cluster knows nothing of this folder, and is as good as away.
             Err(ClientError::Refused(status))
                 if !matches!(status.code(), Code::Unavailable | Code::Unauthenticated) =>
             {

@@ -278,7 +278,7 @@ impl Services {
         }
     }
 
-    /// A name may have led here that was stale. Nodes and earlier builds do not say whom they mean.
+    /// A name may have led here that was stale. Nodes do not say whom they mean.
     fn is_for_other_node(&self, request: &http::Request<Body>) -> bool {
         let meant = request.headers().get(grpc::NODE_HEADER);
         meant.is_some_and(|meant| *meant != http::HeaderValue::from(self.own))
@@ -287,7 +287,7 @@ impl Services {
     /// Whether it comes from a sentinel that the topology does not have at that address. Copies of the sentinels' folders, such as
     /// those that a move has left behind, form a second group with the same secret; two that move the same slots lose keys.
     fn is_of_other_sentinels(&self, request: &http::Request<Body>) -> bool {
-        // Nodes and earlier builds do not say.
+        // Nodes do not say.
         let Some(sender) = request.headers().get(grpc::SENTINEL_HEADER) else { return false };
         let is_sender =
             |it: &v1::SentinelInfo| *sender == grpc::sentinel_header(it.id, &it.api_addr);

@@ -131,7 +131,7 @@ impl DataDir {
     }
 
     /// Another node's log would be destroyed, and on an older one its replicas would vote as if they had promised nothing since.
-    /// Of a log without a note nothing is known: it is new, or an earlier build has used it.
+    /// Of a log without a note nothing is known: it is new, or the note was deleted.
     pub(crate) fn check_log(&self, instance: &str) -> Result<(), DataDirError> {
         let is = match (log_opened(&self.path), log_opened(&self.raft_dir())) {
             (None, Some((of_log, _))) if of_log != instance => {

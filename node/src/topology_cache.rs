@@ -3,7 +3,7 @@
 //! It may be old, and that is safe: a replica that was replaced meanwhile has an id that nobody
 //! listens to any more, and newer settings come from other nodes (`hearsay.rs`), and all else with the first sentinel.
 //! It must not be wrong: one that seems
-//! newer than it is would have replicas removed. So a checksum follows, as a field that earlier builds read over.
+//! newer than it is would have replicas removed. So a checksum follows.
 
 use holdfast_platform::durable;
 use holdfast_proto::v1;
@@ -14,15 +14,11 @@ use std::path::Path;
 /// The key of field 2047 with 32 bits.
 const CHECKSUM_KEY: [u8; 2] = [0xfd, 0x7f];
 
-/// What the checksum is right for. Files of earlier builds have none.
+/// What the checksum is right for.
 fn checked(bytes: &[u8]) -> Option<&[u8]> {
-    let parts = bytes
-        .split_last_chunk()
-        .and_then(|(rest, sum)| Some((rest.strip_suffix(&CHECKSUM_KEY)?, sum)));
-    match parts {
-        Some((content, sum)) => (crc32fast::hash(content).to_le_bytes() == *sum).then_some(content),
-        None => Some(bytes),
-    }
+    let (rest, sum) = bytes.split_last_chunk()?;
+    rest.strip_suffix(&CHECKSUM_KEY)
+        .filter(|content| crc32fast::hash(content).to_le_bytes() == *sum)
 }
 
 /// `None`: nothing usable is there.
@@ -88,14 +84,11 @@ mod tests {
         let topology = v1::Topology { cluster_id, version: 4, shards, ..Default::default() };
         save(&path, &topology).unwrap();
         let saved = std::fs::read(&path).unwrap();
-        assert_eq!(v1::Topology::decode(&saved[..]).unwrap(), topology, "for earlier builds");
         for bit in 0..saved.len() * 8 {
             let mut bytes = saved.clone();
             bytes[bit / 8] ^= 1 << (bit % 8);
             std::fs::write(&path, bytes).unwrap();
             assert!(load(&path, &[7; 16]).is_none_or(|loaded| loaded == topology), "bit {bit}");
         }
-        std::fs::write(&path, topology.encode_to_vec()).unwrap();
-        assert_eq!(load(&path, &[7; 16]), Some(topology), "of an earlier build");
     }
 }

@@ -89,8 +89,6 @@ pub enum Request {
         cluster_id: [u8; 16],
         secret: [u8; 32],
         worker: WorkerId,
-        /// Asks for [`Response::Origin`]. Older proxies end before this field or the next, and older nodes do not look at them.
-        origins: bool,
         /// Whose sentinels gave the worker its id.
         founding: Founding,
         /// Whom the worker means; 0: not said. The address of a dead node may lead to another one.
@@ -302,22 +300,18 @@ impl ReadRequest {
     }
 }
 
-/// One of the numbers that were added to a hello over time; 0 in an older one. `rest` is what follows the worker's id.
-fn added_to_hello(rest: &[u8], number: usize) -> u64 {
-    rest.get(1 + 8 * number..).and_then(<[u8]>::first_chunk).copied().map_or(0, u64::from_le_bytes)
-}
-
 impl Request {
     pub fn encode(&self, out: &mut BytesMut) {
         match self {
-            Self::Hello { version, cluster_id, secret, worker, origins, founding, node } => {
+            Self::Hello { version, cluster_id, secret, worker, founding, node } => {
                 out.put_u32_le(1 + 2 + 16 + 32 + 8 + 1 + 8 + 8);
                 out.put_u8(KIND_HELLO);
                 out.put_u16_le(*version);
                 out.put_slice(cluster_id);
                 out.put_slice(secret);
                 out.put_u64_le(worker.0);
-                out.put_u8(u8::from(*origins));
+                // Nodes of the release ea595525 send no `Response::Origin` without it.
+                out.put_u8(1);
                 out.put_u64_le(founding.0);
                 out.put_u64_le(node.0);
             }
@@ -352,9 +346,11 @@ impl Request {
                 cluster_id: take(&mut body)?,
                 secret: take(&mut body)?,
                 worker: WorkerId(u64::from_le_bytes(take(&mut body)?)),
-                origins: body.first() == Some(&1),
-                founding: Founding(added_to_hello(&body, 0)),
-                node: NodeId(added_to_hello(&body, 1)),
+                founding: take::<1>(&mut body)
+                    .and_then(|_| take(&mut body))
+                    .map(u64::from_le_bytes)
+                    .map(Founding)?,
+                node: NodeId(u64::from_le_bytes(take(&mut body)?)),
             },
             KIND_WRITE => {
                 let shard = ShardId(u32::from_le_bytes(take(&mut body)?));
@@ -501,7 +497,6 @@ pub enum RequestRef<'a> {
         cluster_id: &'a [u8; 16],
         secret: &'a [u8; 32],
         worker: WorkerId,
-        origins: bool,
         founding: Founding,
         node: NodeId,
     },
@@ -596,9 +591,11 @@ impl<'a> RequestRef<'a> {
                 cluster_id: take_ref(&mut body)?,
                 secret: take_ref(&mut body)?,
                 worker: WorkerId(u64::from_le_bytes(*take_ref(&mut body)?)),
-                origins: body.first() == Some(&1),
-                founding: Founding(added_to_hello(body, 0)),
-                node: NodeId(added_to_hello(body, 1)),
+                founding: take_ref::<1>(&mut body)
+                    .and_then(|_| take_ref(&mut body).copied())
+                    .map(u64::from_le_bytes)
+                    .map(Founding)?,
+                node: NodeId(u64::from_le_bytes(*take_ref(&mut body)?)),
             },
             KIND_WRITE => {
                 let shard = ShardId(u32::from_le_bytes(*take_ref(&mut body)?));

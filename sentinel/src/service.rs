@@ -271,7 +271,7 @@ impl Api for Service {
                 node.peer_addr
             )));
         }
-        // A step of its own for sentinels of earlier builds, and for the event.
+        // A step of its own for the event.
         let displaced = self.sentinel.observer().view().displaced(&node);
         if let Some(other) = displaced {
             let (id, mover) = (other.id, node.id);
@@ -370,7 +370,8 @@ impl Api for Service {
         let known = topology.proxies.iter().any(|proxy| proxy.id == id);
         self.sentinel.step(Input::Proxy(ProxyId(id)));
         self.sentinel.sight.certificates.note_proxy(id, request.tls, request.clients_expiry_s);
-        self.sentinel.observer().note_proxy_rules(ProxyId(id), request.colocation_rules);
+        let rules = request.colocation_rules.unwrap_or_default();
+        self.sentinel.observer().note_proxy_rules(ProxyId(id), rules);
         for seen in request.failovers {
             let amend = Command::AmendFailover(AmendFailover { seen: Some(seen) });
             if let Err(error) = self.sentinel.group.propose(amend).await {

@@ -113,6 +113,20 @@ mod tests {
     }
 
     #[test]
+    fn a_snapshot_of_a_level_before_the_release_is_refused_and_not_taken_for_damaged() {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut snapshots, mut state) = (Snapshots::new(dir.path()), Metadata::default());
+        state.set_topology_for_test(holdfast_proto::v1::Topology {
+            level: 32,
+            ..Default::default()
+        });
+        snapshots.save(LogIndex(9), &state.encode_snapshot()).unwrap();
+        let error = snapshots.load(LogIndex(9), &Cipher::default()).unwrap_err();
+        assert!(error.to_string().contains("behaviour level 32"), "{error}");
+        assert_eq!(error.kind(), io::ErrorKind::Other);
+    }
+
+    #[test]
     fn a_snapshot_that_was_emptied_is_damaged_until_it_is_put_back() {
         let dir = tempfile::tempdir().unwrap();
         let (mut snapshots, index) = (Snapshots::new(dir.path()), LogIndex(9));

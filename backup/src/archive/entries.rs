@@ -24,7 +24,6 @@ pub struct Heading {
     /// How far the clock is ahead of the entries' time.
     pub clock_ahead_ms: i64,
     /// How many shards the cluster had; 0: not known.
-    #[serde(default)]
     pub shards: u32,
 }
 

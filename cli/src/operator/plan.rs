@@ -98,15 +98,6 @@ pub(super) async fn resize(args: &ResizeArgs, cluster: &ClusterArgs) -> anyhow::
 async fn set(args: &SetArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
     let access = cluster.access()?;
     let What { name, copies, memory, databases, persistence } = args.what;
-    if name.is_some() || databases.is_some() {
-        // An earlier build passes over both, and so finds nothing wrong with this.
-        let absurd = SetPlanRequest { databases: u32::MAX, dry_run: true, ..Default::default() };
-        if access.client().set_plan(absurd).await?.obstacles.is_empty() {
-            bail!(
-                "the sentinels' build knows neither names of plans nor `--databases`: upgrade them, or use `--copies`"
-            );
-        }
-    }
     let wanted = SetPlanRequest {
         name: name.map_or("", |plan| plan.name).to_owned(),
         copies: copies.unwrap_or(0),

@@ -67,7 +67,6 @@ struct GroupRecord {
     lost: bool,
     /// The machine went down while acknowledged entries may not have been synced. The replica took part
     /// in this recovery then; a later one makes up for it.
-    #[serde(default)]
     cut_in: Option<u64>,
 }
 

@@ -56,7 +56,7 @@ struct Noted {
 }
 
 impl Votes {
-    /// A folder of an earlier build has no such file: its votes are noted from the next one on.
+    /// Makes the file if there is none.
     pub(super) fn open(dir: &Path) -> io::Result<Self> {
         let path = dir.join(FILE);
         if !path.try_exists()? {

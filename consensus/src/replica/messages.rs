@@ -26,7 +26,6 @@ impl Replica {
                 return Err(StepError::Replaying);
             }
         }
-        let drops_late_orders = message.drops_late_orders;
         if message.asks_again {
             self.long_appends.retain(|((to, _), _)| *to != message.from);
         }
@@ -66,12 +65,6 @@ impl Replica {
             MessageType::MsgAppendResponse if message.reject => {
                 self.long_appends.retain(|(sent, _)| *sent != (from, message.index));
             }
-            MessageType::MsgHeartbeatResponse if drops_late_orders => {
-                self.drop_late_orders.insert(RaftId(from));
-            }
-            MessageType::MsgHeartbeatResponse => {
-                self.drop_late_orders.remove(&RaftId(from));
-            }
             MessageType::MsgTimeoutNow
                 if self.is_below_floor(self.log_end()) || self.is_late(&message) =>
             {
@@ -84,6 +77,7 @@ impl Replica {
             }
             MessageType::MsgAppend
             | MessageType::MsgAppendResponse
+            | MessageType::MsgHeartbeatResponse
             | MessageType::MsgRequestVoteResponse
             | MessageType::MsgRequestPreVoteResponse
             | MessageType::MsgTimeoutNow => {}

@@ -111,17 +111,15 @@ impl Replica {
     }
 
     /// What an order to take over says of the log's end; the lease is barred for as long as it could be obeyed.
-    pub(crate) fn order_leaves(&mut self, to: RaftId) -> LogIndex {
+    pub(crate) fn order_leaves(&mut self) -> LogIndex {
         let end = LogIndex(self.log_end().1);
-        let obeyed_up_to =
-            if self.drop_late_orders.contains(&to) { end } else { LogIndex(u64::MAX) };
-        self.rounds.bar(Term(self.raw.raft.term), obeyed_up_to);
+        self.rounds.bar(Term(self.raw.raft.term), end);
         end
     }
 
-    /// The leader has gone on since it gave this order. That of an earlier build names no index.
+    /// The leader has gone on since it gave this order.
     pub(super) fn is_late(&self, order: &Message) -> bool {
-        order.index != 0 && self.log_end().1 > order.index
+        self.log_end().1 > order.index
     }
 
     /// After a hand-over that failed. If nobody writes, an empty entry makes its orders late.

@@ -14,7 +14,7 @@ use tokio::io::AsyncReadExt;
 const HEADER_LEN: usize = 4;
 /// Payload put into one frame; a larger single message gets its own.
 const FRAME_FILL: usize = 1 << 20;
-/// The key of field 15, of four bytes: builds that know no checksums pass over it.
+/// The key of field 15, of four bytes.
 const CHECKSUM_KEY: u8 = 15 << 3 | 5;
 const TRAILER_LEN: usize = 5;
 
@@ -123,19 +123,6 @@ pub(super) fn take_frame(buf: &mut BytesMut, len_max: usize) -> io::Result<Optio
 mod tests {
     use super::*;
     use crate::transport::FRAME_LEN_MAX;
-
-    #[test]
-    fn a_build_that_knows_no_checksums_reads_the_same_messages() {
-        let message = RaftMessage { term: 7, ..Default::default() };
-        let (mut buf, mut read) = (BytesMut::new(), Vec::new());
-        encode(
-            [GroupMessage { shard: 3, message: Some(message.clone()) }].into_iter(),
-            true,
-            &mut buf,
-        );
-        decode(take_frame(&mut buf, FRAME_LEN_MAX).unwrap().unwrap(), false, &mut read).unwrap();
-        assert_eq!(read, [(ShardId(3), message)]);
-    }
 
     #[test]
     fn a_short_frame_does_not_hold_the_long_one_before_it() {

@@ -90,7 +90,7 @@ pub(crate) struct Checkpoint {
 const MOMENT: [u8; 2] = [opcode::IDLE, 0];
 /// Says that a value is a table where its kind does not tell. For Redis it says that the key is new.
 const TABLE: [u8; 2] = [opcode::FREQ, 5];
-/// Likewise before a string, for each kind of [`Growable`]. Earlier builds pass over them.
+/// Likewise before a string, for each kind of [`Growable`].
 const APART: [u8; 2] = [opcode::FREQ, 6];
 const WITH_ROOM: [u8; 2] = [opcode::FREQ, 7];
 

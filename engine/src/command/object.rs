@@ -2,13 +2,13 @@
 
 use super::{Command, CommandResult, Ctx, is_option};
 use crate::config::EngineLimits;
-use crate::entry::{ACCOUNT_UNIT, Entry};
+use crate::entry::Entry;
 use crate::error::CommandError;
 use crate::evict::Access;
 use crate::growth::{beside_entries, content_len, of_copy};
 use crate::num::int_arg;
 use crate::rdb::{DUMP_FOOTER_LEN, payload};
-use crate::value::{Aggregate, ValueRef};
+use crate::value::ValueRef;
 use holdfast_proto::command as table;
 use holdfast_proto::text;
 

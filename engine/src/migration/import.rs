@@ -1,7 +1,7 @@
 //! The target's side: the stream is *staged* beside the data, where no command, expiry or eviction sees it, and
 //! installed at once when the move is committed.
 
-use super::staged::{self, StagedKeys};
+use super::staged::StagedKeys;
 use super::stream::{self, Item};
 use super::{Move, MoveError};
 use crate::checkpoint::LoadError;
@@ -10,7 +10,6 @@ use crate::engine::Engine;
 use crate::entry::Deadline;
 use crate::outcome::Outcomes;
 use crate::script::{Function, Libraries};
-use crate::table::Keyed;
 use holdfast_proto::ids::WorkerId;
 use holdfast_proto::v1;
 

@@ -8,7 +8,7 @@ use crate::reply::Reply;
 use crate::table::Keyed;
 use holdfast_proto::command;
 use holdfast_proto::frame::AnswerStatus;
-use holdfast_proto::migration::{self, CROSSSLOT, OUTDATED, SlotSet};
+use holdfast_proto::migration::{CROSSSLOT, OUTDATED, SlotSet};
 use holdfast_proto::resp::parse_array;
 use holdfast_proto::v1;
 use holdfast_proto::v1::move_step::Action;

@@ -42,7 +42,7 @@ pub(super) enum Item {
     Retired(u64, u64),
     /// A body, and whether SCRIPT LOAD asked for it.
     Script(Box<[u8]>, bool),
-    /// The code of all that there are, and what each has registered. Older builds neither send nor read the latter.
+    /// The code of all that there are, and what each has registered.
     Libraries(Vec<Box<[u8]>>, Vec<Vec<Function>>),
 }
 
@@ -177,7 +177,7 @@ fn read_as(
         SCRIPT => Item::Script(input.bytes()?, input.0.byte()? != 0),
         LIBRARIES => Item::Libraries(
             (0..input.0.count(1)?).map(|_| input.bytes()).collect::<Result<_, _>>()?,
-            if input.0.source.0.is_empty() { Vec::new() } else { input.functions()? },
+            input.functions()?,
         ),
         _ => return Err(LoadError::Section),
     };
@@ -244,7 +244,7 @@ mod tests {
     fn the_long_replies_of_all_lanes_of_a_move_share_one_bound() {
         let replies = [Kept::from_bytes(&vec![b'x'; KEPT_BYTES_MAX / 4])].into();
         let lane = Lane { worker: WorkerId(1), next: 2, replies, blocked: Vec::new() };
-        let mut writer = Writer::new(0, 25);
+        let mut writer = Writer::new(0);
         (0..6).for_each(|slot| writer.lane(Slot::new(slot).unwrap(), &lane));
         assert_eq!(writer.bytes.len() >> 20, KEPT_BYTES_MAX >> 20);
     }

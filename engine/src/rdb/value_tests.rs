@@ -389,9 +389,9 @@ fn a_long_element_is_unpacked_only_with_room_for_its_copy() {
     let mut text = Vec::new();
     StringWriter::compressing().string(&vec![b'x'; LEN], &mut text);
     let set = [&[kind::SET, 1][..], &text].concat();
-    assert_matches!(read_within(&set, 22, LEN + (1 << 20)), Err(Error::NoRoom));
-    assert!(read_within(&set, 22, LEN + (5 << 20)).is_ok() && read_within(&set, 21, LEN).is_ok());
-    assert!(read_within(&[&[kind::STRING][..], &text].concat(), 22, LEN).is_ok());
+    assert_matches!(read_within(&set, LEN + (1 << 20)), Err(Error::NoRoom));
+    assert!(read_within(&set, LEN + (5 << 20)).is_ok());
+    assert!(read_within(&[&[kind::STRING][..], &text].concat(), LEN).is_ok());
 }
 
 proptest! {

@@ -12,7 +12,7 @@ use crate::engine::NO_REPLICAS;
 use crate::growth::OUT_OF_MEMORY;
 use crate::keyspace::{Clock, Keyspace};
 use crate::random::Rng;
-use crate::reply::{REPLY_BYTES_MAX, Reply, TOO_LONG};
+use crate::reply::{Reply, TOO_LONG};
 use holdfast_proto::command::{self as table, CommandSpec, flag};
 use holdfast_proto::placement::Placement;
 use holdfast_proto::resp::encode;

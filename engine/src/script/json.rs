@@ -67,7 +67,7 @@ pub(super) fn library(lua: &Lua, shared: &Shared, config: &SharedConfig) -> mlua
     let decode = move |lua: &Lua, args: MultiValue| decode(lua, &charged, *lock(&settings), &args);
     library.set("decode", lua.create_function(decode)?)?;
     for (name, change) in SETTINGS {
-        let (shared, settings) = (shared.clone(), config.clone());
+        let settings = config.clone();
         let set = move |lua: &Lua, args: MultiValue| {
             let is_long =
                 |arg: &Value| arg.as_string().is_some_and(|it| it.as_bytes().len() > OPTION_MAX);

@@ -50,8 +50,6 @@ pub(crate) struct Heard {
     pub(crate) stands_still: bool,
     /// The entry before which, if a decision about that would let it go on: not if it is [`Standstill::lost`].
     pub(crate) stands_before: Option<LogIndex>,
-    /// Its build lets the primary go first ([`super::trail`]).
-    pub(crate) trails: bool,
 }
 
 impl Heard {
@@ -60,8 +58,8 @@ impl Heard {
         let record = message.at_record.wrapping_sub(1);
         let (reached, stands_still) = (LogIndex(message.reached), message.stands_still);
         let stands_before = (message.stands_before > 0).then_some(LogIndex(message.stands_before));
-        let (unfinished, trails) = (message.unfinished, message.trails);
-        Self { reached, record, unfinished, led, stands_still, stands_before, trails }
+        let unfinished = message.unfinished;
+        Self { reached, record, unfinished, led, stands_still, stands_before }
     }
 
     /// The first entry that it has never come through.
@@ -81,7 +79,7 @@ impl Heard {
         message.at_record = self.record.wrapping_add(1);
         message.led = self.led.into_iter().map(|term| term.0).collect();
         message.unfinished = self.unfinished;
-        message.trails = self.trails;
+        message.trails = true;
         message.stands_still = self.stands_still;
         message.stands_before = self.stands_before.map_or(0, |index| index.0);
     }
@@ -97,15 +95,7 @@ impl From<&ShardShared> for Heard {
         let record = busy.map_or(Place::ALL, |place| place.record);
         let unfinished =
             busy.is_some() && shared.mark.get().is_some_and(|mark| mark.reached() < reached.0);
-        Self {
-            reached,
-            record,
-            unfinished,
-            led,
-            stands_still: standstill.is_some(),
-            stands_before,
-            trails: true,
-        }
+        Self { reached, record, unfinished, led, stands_still: standstill.is_some(), stands_before }
     }
 }
 
@@ -254,14 +244,10 @@ impl Impasse {
         heard.all(|heard| Place { index: heard.reached, record: heard.record } < place)
     }
 
-    /// Whether a decision about this record would spare the others: an earlier build begins with it unasked, and may come through.
-    pub(crate) fn would_spare(
-        &self,
-        place: Place,
-        others: impl Iterator<Item = RaftId> + Clone,
-    ) -> bool {
+    /// Whether a decision about this record would spare the others.
+    pub(crate) fn would_spare(&self, place: Place, others: impl Iterator<Item = RaftId>) -> bool {
         let mut heard = others.filter_map(|raft_id| self.heard.get(&raft_id));
-        heard.clone().all(|heard| heard.trails) && heard.any(|heard| heard.reached < place.index)
+        heard.any(|heard| heard.reached < place.index)
     }
 
     /// How far the furthest of the executors that stand still has come.
@@ -311,7 +297,6 @@ mod tests {
             led,
             stands_still: reached < PLACE.index.0,
             stands_before: None,
-            trails: true,
         }
     }
 
@@ -517,10 +502,7 @@ mod tests {
     fn only_those_are_spared_who_are_known_to_wait() {
         let spares = |impasse: &Impasse| impasse.would_spare(PLACE, [2, 3].map(RaftId).into_iter());
         assert!(!spares(&heard(&[])) && !spares(&heard(&[(3, 2, 7)])));
-        let mut impasse = heard(&[(3, 2, 6), (3, 3, 7)]);
-        assert!(spares(&impasse));
-        impasse.hear(Term(3), RaftId(3), Heard { trails: false, ..said(6, &[]) });
-        assert!(!spares(&impasse));
+        assert!(spares(&heard(&[(3, 2, 6), (3, 3, 7)])));
     }
 
     #[test]

@@ -6,7 +6,6 @@ use super::Executor;
 use crate::allocator::surges;
 use crate::mark::Place;
 use holdfast_platform::clock;
-use holdfast_proto::frame::SetAside;
 use holdfast_proto::ids::{LogIndex, Term};
 use std::time::{Duration, Instant};
 

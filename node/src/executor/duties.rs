@@ -10,7 +10,7 @@ use crate::shard_shared::{Follower, ShardShared};
 use crate::shared::NodeShared;
 use holdfast_engine::NAMES_BYTES_MAX;
 use holdfast_platform::clock;
-use holdfast_proto::frame::{RecordHeader, RecordOp, UnblockReason};
+use holdfast_proto::frame::{RecordHeader, RecordOp};
 use holdfast_proto::glob::Allowance;
 use holdfast_proto::ids::LogIndex;
 use holdfast_proto::slot::Slot;

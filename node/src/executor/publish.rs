@@ -83,9 +83,8 @@ fn send_to(
     let is_published = matches!(message.source, Source::Worker { .. });
     let mut clients = 0;
     for &(worker, count) in receivers {
-        let names_origin = is_published && replies.wants_origins(worker);
         let Some(out) = replies.output(worker) else { continue };
-        if names_origin {
+        if is_published {
             push_origin(out, origin);
         }
         match &shared {

@@ -105,7 +105,6 @@ pub(crate) struct Link {
     closed: AtomicBool,
     wants_moments: AtomicBool,
     wants_slow: AtomicBool,
-    wants_origins: AtomicBool,
     changed: Notify,
     ended: Notify,
 }
@@ -145,7 +144,6 @@ impl Link {
             closed: AtomicBool::new(false),
             wants_moments: AtomicBool::new(false),
             wants_slow: AtomicBool::new(false),
-            wants_origins: AtomicBool::new(false),
             changed: Notify::new(),
             ended: Notify::new(),
         })
@@ -207,11 +205,6 @@ impl Link {
     /// Its worker understands [`Response::Slow`].
     pub(crate) fn want_slow(&self) {
         self.wants_slow.store(true, Ordering::Relaxed);
-    }
-
-    /// Its worker understands [`Response::Origin`].
-    pub(crate) fn want_origins(&self) {
-        self.wants_origins.store(true, Ordering::Relaxed);
     }
 
     /// Something has come behind the hello, so the worker has had the answer to that.

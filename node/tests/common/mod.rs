@@ -177,7 +177,11 @@ impl Cluster {
     pub(crate) fn write_topology(&self) {
         for node in &self.topology.nodes {
             let path = self.dir(node.id).join("topology");
-            std::fs::write(path.with_extension("new"), self.topology.encode_to_vec()).unwrap();
+            // With the checksum that nodes append, as a field that decoders pass over.
+            let content = self.topology.encode_to_vec();
+            let file =
+                [&content[..], &[0xfd, 0x7f], &crc32fast::hash(&content).to_le_bytes()].concat();
+            std::fs::write(path.with_extension("new"), file).unwrap();
             std::fs::rename(path.with_extension("new"), path).unwrap();
         }
     }
@@ -351,7 +355,6 @@ impl Link {
             cluster_id: CLUSTER,
             secret: SECRET,
             worker: WorkerId(worker),
-            origins: false,
             founding: holdfast_proto::topology::Founding(founding),
             node: holdfast_proto::ids::NodeId(node),
         })?;
@@ -381,7 +384,7 @@ impl Link {
         loop {
             match Response::decode(&mut self.buffer).unwrap() {
                 // What a busy machine makes slow is nobody's answer.
-                Some(Response::Slow { .. }) => continue,
+                Some(Response::Slow { .. } | Response::Origin(_)) => continue,
                 Some(response) => return Ok(response),
                 None => {}
             }

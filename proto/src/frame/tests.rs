@@ -1,5 +1,4 @@
 use super::*;
-use std::assert_matches;
 
 fn header(body_len: u32) -> RecordHeader {
     RecordHeader {
@@ -27,7 +26,6 @@ fn requests() -> Vec<Request> {
             cluster_id: [1; 16],
             secret: [2; 32],
             worker: WorkerId(5),
-            origins: true,
             founding: Founding(6),
             node: NodeId(7),
         },
@@ -185,15 +183,4 @@ fn hostile_lengths_are_refused() {
     let len = (wire.len() - 4) as u32;
     wire[..4].copy_from_slice(&len.to_le_bytes());
     assert_eq!(Request::decode(&mut wire), Err(FrameError::Short));
-}
-
-#[test]
-fn the_hello_of_an_older_proxy_asks_for_no_origins() {
-    let mut frame = 59u32.to_le_bytes().to_vec();
-    frame.push(KIND_HELLO);
-    frame.extend([1; 58]);
-    assert_matches!(
-        RequestRef::decode(&frame),
-        Ok((RequestRef::Hello { origins: false, founding: Founding(0), node: NodeId(0), .. }, 63))
-    );
 }

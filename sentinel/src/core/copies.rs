@@ -6,7 +6,7 @@
 //! A reserve does not change who votes, so copying begins early and the vote moves late: a node that is back
 //! before costs no more than some traffic.
 
-use holdfast_proto::ids::{NodeId, RaftId, SentinelId, ShardId};
+use holdfast_proto::ids::{NodeId, RaftId, ShardId};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

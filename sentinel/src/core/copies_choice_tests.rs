@@ -138,21 +138,6 @@ fn no_copy_goes_before_the_others_have_stored_an_entry() {
 }
 
 #[test]
-fn a_primary_that_does_not_know_that_order_is_done_without() {
-    let goes_at = |knows: bool| {
-        let mut cluster = cluster(0);
-        topology_mut(&mut cluster.view).spec.as_mut().unwrap().replicas = 1;
-        (1..60).find(|second| {
-            let changes = cluster.copies.next(Duration::from_secs(*second), &cluster.view);
-            let refusal = v1::OrderReply::default();
-            cluster.copies.roll_calls.hear(ShardId(SHARD), knows.then_some(&refusal));
-            !changes.is_empty()
-        })
-    };
-    assert_eq!([false, true].map(goes_at), [Some(9), None]);
-}
-
-#[test]
 fn a_shard_without_a_store_gets_a_copy_on_a_node_with_one() {
     let mut cluster = cluster(2);
     topology_mut(&mut cluster.view).nodes[3].stores_backups = true;

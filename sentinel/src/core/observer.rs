@@ -256,7 +256,7 @@ impl Observer {
     }
 
     /// See [`ClusterView::proxy_rules`].
-    pub fn note_proxy_rules(&mut self, proxy: ProxyId, rules: Option<String>) {
+    pub fn note_proxy_rules(&mut self, proxy: ProxyId, rules: String) {
         self.view.proxy_rules.insert(proxy, rules);
     }
 

@@ -135,17 +135,15 @@ impl Wanted {
         if self.memory_bytes > 0 {
             settings.push(("maxmemory", self.memory_bytes.to_string()));
         }
-        // In a record of its own: an earlier build refuses all of one in which it does not know a setting.
-        let mut databases = Vec::new();
         if ![0, spec.databases_for_clients(&present)].contains(&self.databases) {
             let limit = if self.databases == spec.databases { 0 } else { self.databases };
-            databases.push(("max-databases", limit.to_string()));
+            settings.push(("max-databases", limit.to_string()));
         }
         let set = |settings: Vec<(&str, String)>| {
             let settings = settings.into_iter().map(|(name, value)| (name.to_owned(), value));
             Command::SetSettings(SetSettings { settings: settings.collect() })
         };
-        let settings = [settings, databases].into_iter().filter(|some| !some.is_empty()).map(set);
+        let settings = (!settings.is_empty()).then(|| set(settings));
         let plan = SetPlan { copies: self.copies, persistence: self.persistence.into() };
         [Command::SetPlan(plan)].into_iter().chain(settings).collect()
     }

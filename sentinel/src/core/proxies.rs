@@ -159,7 +159,7 @@ mod tests {
     use super::super::view::testing::*;
     use super::*;
     use crate::core::view::Primary;
-    use holdfast_proto::ids::{NodeId, SentinelId, ShardId};
+    use holdfast_proto::ids::{NodeId, ShardId};
 
     fn floor(now: Duration, view: &ClusterView, proxy_id: u64) -> Option<u64> {
         match register(

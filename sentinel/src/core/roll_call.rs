@@ -13,8 +13,6 @@ use holdfast_proto::v1::order_request::Order;
 use super::observer::NodeOrder;
 use super::view::ClusterView;
 
-/// An earlier build does not know the order. After so many in a row without an answer it is done without.
-const UNANSWERED_MAX: u32 = 8;
 /// Those who have answered first may fail while the last one is waited for, so a call that takes longer is repeated. The next one has
 /// twice the time: disks may be slow.
 const PATIENCE: Duration = Duration::from_millis(1500);
@@ -35,7 +33,6 @@ struct Call {
     patience: Duration,
     /// The index of its entry. Others prove nothing: they may be older than the primary's last report makes them seem.
     entry: Option<u64>,
-    unanswered: u32,
 }
 
 impl RollCalls {
@@ -53,7 +50,7 @@ impl RollCalls {
         self.calls.retain(|id, call| {
             now < call.since + 2 * PATIENCE_MAX && (*id != shard.id() || call.occasion == occasion)
         });
-        let first = Call { occasion, since: now, patience: PATIENCE, entry: None, unanswered: 0 };
+        let first = Call { occasion, since: now, patience: PATIENCE, entry: None };
         let call = self.calls.entry(shard.id()).or_insert(first);
         if now > call.since + call.patience && call.entry.take().is_some() {
             call.patience = PATIENCE_MAX.min(2 * call.patience);
@@ -61,7 +58,7 @@ impl RollCalls {
         let Some(entry) = call.entry else {
             call.since = now;
             self.orders.push(order(primary, shard.id()));
-            return call.unanswered >= UNANSWERED_MAX;
+            return false;
         };
         // A replica applies only what its own disk has.
         let answered = view.live_voters(shard).filter(|(replica, status)| {
@@ -73,7 +70,6 @@ impl RollCalls {
     /// What came of an order.
     pub fn hear(&mut self, shard: ShardId, reply: Option<&v1::OrderReply>) {
         let Some(call) = self.calls.get_mut(&shard) else { return };
-        call.unanswered = if reply.is_some() { 0 } else { call.unanswered + 1 };
         let written = reply.filter(|reply| reply.done).and_then(|reply| reply.status.as_ref());
         call.entry = call.entry.max(written.map(|status| status.last_index));
     }

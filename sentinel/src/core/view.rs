@@ -2,7 +2,7 @@
 //!
 //! Heartbeats are newer than the record; where they differ, they are believed first.
 
-use holdfast_proto::ids::{NodeId, ProxyId, RaftId, SentinelId, ShardId};
+use holdfast_proto::ids::{NodeId, ProxyId, RaftId, ShardId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -117,8 +117,8 @@ pub struct ClusterView {
     pub awaited_in_archive: BTreeMap<RaftId, u64>,
     /// The last archived entry of each shard whose archiving works.
     pub archived: BTreeMap<ShardId, u64>,
-    /// The co-location rules that proxies have said they go by; `None`: its build does not say.
-    pub proxy_rules: BTreeMap<ProxyId, Option<String>>,
+    /// The co-location rules that proxies have said they go by.
+    pub proxy_rules: BTreeMap<ProxyId, String>,
 }
 
 impl NodeView {
@@ -339,7 +339,7 @@ impl ClusterView {
         let rules = placement::text_in(&self.topology);
         self.topology.proxies.iter().map(v1::ProxyInfo::id).filter(move |id| {
             match self.proxy_rules.get(id) {
-                Some(said) => said.as_ref().is_some_and(|said| said != rules.unwrap_or_default()),
+                Some(said) => said != rules.unwrap_or_default(),
                 None => rules.is_some(),
             }
         })

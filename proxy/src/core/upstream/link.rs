@@ -83,8 +83,7 @@ impl Link {
         self.moment_ms = None;
         self.origin = None;
         let (version, node) = (LINK_VERSION, self.node);
-        Frame::Hello { version, cluster_id, secret, worker, origins: true, founding, node }
-            .encode(&mut self.out);
+        Frame::Hello { version, cluster_id, secret, worker, founding, node }.encode(&mut self.out);
     }
 
     pub(crate) fn lost(&mut self) {

@@ -137,7 +137,7 @@ pub struct RegisterNode {
     /// id 0: a new node, unless the instance is known.
     #[prost(message, optional, tag = "1")]
     pub node: Option<v1::NodeInfo>,
-    /// If it is known and moves to the address of another node, that one is away and not gone. Earlier builds pass over this.
+    /// If it is known and moves to the address of another node, that one is away and not gone.
     #[prost(bool, tag = "2")]
     pub displaces: bool,
 }

@@ -1,6 +1,6 @@
 //! What is recorded of a resharding. [`ReshardStep::Commit`] alone decides whose a slot is.
 
-use holdfast_proto::migration::{self, SlotSet, slots};
+use holdfast_proto::migration::{SlotSet, slots};
 use holdfast_proto::v1;
 use holdfast_proto::v1::MovePhase;
 

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use holdfast_proto::migration;
 use holdfast_proto::slot::SLOT_COUNT;
 use holdfast_proto::v1;
 use holdfast_proto::v1::{ReplicaRole, VoteFrom};

@@ -311,12 +311,12 @@ fn proxies_have_to_confirm_rules_once_there_are_any() {
     let mut view = cluster(1);
     let proxies = (1..=4).map(|id| v1::ProxyInfo { id, ..Default::default() });
     topology_mut(&mut view).proxies = proxies.collect();
-    view.proxy_rules.extend([(ProxyId(1), None), (ProxyId(2), Some(String::new()))]);
+    view.proxy_rules.insert(ProxyId(2), String::new());
     assert!(behind(&view).is_empty());
     let settings = &mut topology_mut(&mut view).spec.as_mut().unwrap().settings;
     settings.insert("colocation-rules".to_owned(), "database 3".to_owned());
-    view.proxy_rules.insert(ProxyId(3), Some("database 3".to_owned()));
-    assert_eq!(behind(&view), [2, 4]);
+    view.proxy_rules.insert(ProxyId(3), "database 3".to_owned());
+    assert_eq!(behind(&view), [1, 2, 4]);
 }
 
 #[test]
