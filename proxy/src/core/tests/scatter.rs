@@ -1,5 +1,6 @@
 //! Commands over several shards.
 
+use super::snapshot_read::{answer, round};
 use super::*;
 use crate::core::respond;
 use std::assert_matches;
@@ -10,12 +11,10 @@ fn mget_puts_values_back_in_order() {
     let (a, b) = (key_of_shard(1, 2), key_of_shard(2, 2));
     let client = world.client();
     world.send(client, &format!("MGET {b} {a} {b}"));
-    let (first, second) = (world.received_one(0), world.received_one(1));
-    assert_eq!(first.text(), format!("MGET {a}"));
-    assert_eq!(second.text(), format!("MGET {b} {b}"));
-    world.reply(0, &first, "*1\r\n$-1\r\n");
+    answer(&mut world, 0, 0, "*1\r\n$-1\r\n");
+    answer(&mut world, 1, 0, "*2\r\n$1\r\nx\r\n$1\r\ny\r\n");
     assert_eq!(world.told(client), "");
-    world.reply(1, &second, "*2\r\n$1\r\nx\r\n$1\r\ny\r\n");
+    round(&mut world, 0, "");
     assert_eq!(world.told(client), "*3\r\n$1\r\nx\r\n$-1\r\n$1\r\ny\r\n");
 }
 
@@ -85,7 +84,7 @@ fn keys_of_one_shard_are_not_split() {
 #[test]
 fn other_commands_over_slots_are_refused() {
     let (a, b) = (key_of_shard(1, 2), key_of_shard(2, 2));
-    let command = format!("RENAME {a} {b}\nSINTER {a} {b}");
+    let command = format!("RENAME {a} {b}\nSINTERSTORE {a} {b}");
     let mut world = World::new(2);
     let client = world.client();
     world.send(client, &command);
@@ -166,7 +165,7 @@ fn one_cursor_walks_all_shards() {
     let cursor = told.split("\r\n").nth(2).unwrap().to_owned();
     world.send(client, &format!("SCAN {cursor}"));
     let sent = world.received_one(1);
-    assert_eq!(sent.text(), "SCAN 0");
+    assert_eq!(sent.text(), "SCAN 8192");
     world.reply(1, &sent, "*2\r\n$1\r\n0\r\n*1\r\n$1\r\nb\r\n");
     assert_eq!(world.told(client), "*2\r\n$1\r\n0\r\n*1\r\n$1\r\nb\r\n");
     world.send(client, "SCAN x");

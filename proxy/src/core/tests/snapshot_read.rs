@@ -11,7 +11,7 @@ fn two_shards() -> (World, ClientKey, [String; 2]) {
 }
 
 /// Answers the one question that a node has got.
-fn answer(world: &mut World, link: usize, changes: u64, content: &str) -> Trailer {
+pub(super) fn answer(world: &mut World, link: usize, changes: u64, content: &str) -> Trailer {
     let Received::Read(read) = world.received_one(link) else { panic!("a write") };
     let mut payload = Vec::new();
     Version { changes, ..Version::default() }.encode(&mut payload);
@@ -21,7 +21,7 @@ fn answer(world: &mut World, link: usize, changes: u64, content: &str) -> Traile
 }
 
 /// Only the second shard changes.
-fn round(world: &mut World, changes: u64, content: &str) -> Trailer {
+pub(super) fn round(world: &mut World, changes: u64, content: &str) -> Trailer {
     answer(world, 0, 0, content);
     answer(world, 1, changes, content)
 }

@@ -1,5 +1,6 @@
 //! Client tracking against scripted nodes.
 
+use super::snapshot_read::{answer, round};
 use super::*;
 use holdfast_proto::frame::flags::TRACK;
 use std::assert_matches;
@@ -328,9 +329,9 @@ fn what_a_transaction_or_a_split_command_read_is_not_to_be_kept() {
     let invalidated = format!(">2 $10 invalidate *1 ${} {a} ", a.len());
     assert_eq!(line(&world.told(client)), format!("*2 +v +OK {invalidated}"));
     world.send(client, &format!("MGET {a} {b}"));
-    let parts = [world.received_one(0), world.received_one(1)];
-    world.reply(0, &parts[0], "*1\r\n$1\r\nx\r\n");
-    world.reply(1, &parts[1], "*1\r\n$1\r\ny\r\n");
+    answer(&mut world, 0, 0, "*1\r\n$1\r\nx\r\n");
+    answer(&mut world, 1, 0, "*1\r\n$1\r\ny\r\n");
+    round(&mut world, 0, "");
     assert_eq!(
         line(&world.told(client)),
         format!("*2 $1 x $1 y >2 $10 invalidate *2 ${} {a} ${} {b} ", a.len(), b.len())
@@ -344,12 +345,12 @@ fn a_broadcasting_client_is_told_again_if_an_invalidation_has_overtaken_its_repl
     let (a, b) = (key_of_shard(1, 2), key_of_shard(2, 2));
     for is_overtaken in [true, false] {
         world.send(client, &format!("MGET {a} {b}"));
-        let parts = [world.received_one(0), world.received_one(1)];
-        world.reply(0, &parts[0], "*1\r\n$1\r\nx\r\n");
+        answer(&mut world, 0, 0, "*1\r\n$1\r\nx\r\n");
         if is_overtaken {
             world.invalidate(0, 0, &[&a]);
         }
-        world.reply(1, &parts[1], "*1\r\n$1\r\ny\r\n");
+        answer(&mut world, 1, 0, "*1\r\n$1\r\ny\r\n");
+        round(&mut world, 0, "");
         let told = line(&world.told(client));
         assert_eq!(!told.ends_with("$1 x $1 y "), is_overtaken, "{told}");
 

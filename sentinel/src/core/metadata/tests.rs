@@ -477,21 +477,22 @@ fn a_year_of_restarts_leaves_the_metadata_as_long_as_half_a_year() {
 
 #[test]
 fn worker_ids_are_never_given_twice() {
+    // They begin above 62, which is `worker_id_at` the time of the records.
     let mut state = cluster();
     let workers = |state: &mut Metadata, count| match apply(state, proxy(count)) {
         Ok(Outcome::ProxyRegistered { workers, .. }) => workers,
         other => panic!("{other:?}"),
     };
-    assert_eq!(workers(&mut state, 2), [1, 2]);
-    assert_eq!(workers(&mut state, 1), [3]);
-    assert_eq!(workers(&mut state, 2), [4, 5]);
+    assert_eq!(workers(&mut state, 2), [63, 64]);
+    assert_eq!(workers(&mut state, 1), [65]);
+    assert_eq!(workers(&mut state, 2), [66, 67]);
     apply(&mut state, retire(2)).unwrap();
-    assert_eq!(retired(&state), [(3, 3)]);
+    assert_eq!(retired(&state), [(65, 65)]);
     apply(&mut state, retire(1)).unwrap();
-    assert_eq!(retired(&state), [(1, 3)]);
+    assert_eq!(retired(&state), [(63, 65)]);
     apply(&mut state, retire(3)).unwrap();
-    assert_eq!(retired(&state), [(1, 5)]);
-    assert_eq!(workers(&mut state, 1), [6]);
+    assert_eq!(retired(&state), [(63, 67)]);
+    assert_eq!(workers(&mut state, 1), [68]);
     assert_matches!(apply(&mut state, proxy(0)), Err(Rejection::Invalid(_)));
 }
 
@@ -513,6 +514,7 @@ fn nor_are_they_by_sentinels_on_old_folders() {
 
 #[test]
 fn a_proxy_that_needs_another_worker_id_stays_the_same_proxy() {
+    // They begin above 62, which is `worker_id_at` the time of the records.
     let mut state = cluster();
     let renew = |proxy, keeps: &[u64], workers| {
         let keeps = keeps.to_vec();
@@ -522,16 +524,16 @@ fn a_proxy_that_needs_another_worker_id_stays_the_same_proxy() {
     apply(&mut state, proxy(1)).unwrap();
     let registered =
         |id, workers: &[u64]| Ok(Outcome::ProxyRegistered { id, workers: workers.to_vec() });
-    assert_eq!(apply(&mut state, renew(2, &[], 1)), registered(2, &[4]));
+    assert_eq!(apply(&mut state, renew(2, &[], 1)), registered(2, &[66]));
     // The answer got lost and it asks again.
-    assert_eq!(apply(&mut state, renew(2, &[], 1)), registered(2, &[5]));
+    assert_eq!(apply(&mut state, renew(2, &[], 1)), registered(2, &[67]));
     let topology = state.topology().unwrap();
-    assert_eq!((topology.proxies.len(), &topology.proxies[1].workers[..]), (2, &[5][..]));
-    assert_eq!(retired(&state), [(3, 4)]);
+    assert_eq!((topology.proxies.len(), &topology.proxies[1].workers[..]), (2, &[67][..]));
+    assert_eq!(retired(&state), [(65, 66)]);
     // Once retired, what it kept is not given back to it.
     apply(&mut state, retire(1)).unwrap();
-    assert_eq!(apply(&mut state, renew(1, &[1, 2], 0)), registered(3, &[]));
-    assert_eq!(retired(&state), [(1, 4)]);
+    assert_eq!(apply(&mut state, renew(1, &[63, 64], 0)), registered(3, &[]));
+    assert_eq!(retired(&state), [(63, 66)]);
 }
 
 #[test]
