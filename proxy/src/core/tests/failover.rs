@@ -839,3 +839,14 @@ fn an_answer_that_is_slow_to_come_keeps_its_link() {
     assert_eq!(world.told(client), reply);
     assert!(!world.take_actions().iter().any(|it| matches!(it, Action::CloseLink { .. })));
 }
+
+#[test]
+fn slots_of_a_shard_that_is_down_are_not_reported_as_empty() {
+    let mut world = World::new(2);
+    let client = world.client();
+    world.disconnect(1);
+    world.send(client, "CLUSTER SLOT-STATS SLOTSRANGE 8191 8192");
+    let asked = world.received_one(0);
+    world.reply(0, &asked, "*2\r\n:8191\r\n:5\r\n");
+    assert_eq!(world.told(client), "*1\r\n*2\r\n:8191\r\n*2\r\n$9\r\nkey-count\r\n:5\r\n");
+}

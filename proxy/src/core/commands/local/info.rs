@@ -6,7 +6,7 @@ use super::{Gather, command, is_word, number, slot_stats};
 use crate::core::commands::Resolved;
 use crate::core::index::ClientIndex;
 use crate::core::stats::CommandStats;
-use crate::core::{Stats, WorkerCore};
+use crate::core::{Stats, WorkerCore, respond};
 use bytes::{Bytes, BytesMut};
 use holdfast_proto::command::Edition;
 use holdfast_proto::parameters::ClusterSettings;
@@ -79,9 +79,16 @@ impl WorkerCore {
             }
             Gather::SlotStats => {
                 let resp3 = self.clients.get(index).is_some_and(|client| client.resp3);
+                let map = self.upstream.map();
+                let up = map.shards_up();
+                if parts.iter().filter(|part| part.starts_with(b"*")).count() < up.len() {
+                    // One has come back or failed meanwhile, and the parts do not tell which.
+                    return respond::error_bytes(respond::SHARD_DOWN);
+                }
                 slot_stats::merge(
                     request,
                     parts,
+                    |slot| map.shard_of(slot).is_some_and(|shard| up.contains(&shard)),
                     self.settings.cluster_slot_stats_enabled,
                     resp3,
                     &mut out,

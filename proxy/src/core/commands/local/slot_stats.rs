@@ -4,7 +4,7 @@ use super::{is_word, number};
 use bytes::{Bytes, BytesMut};
 use holdfast_proto::resp::reply::{self, Value};
 use holdfast_proto::resp::{RawRequest, encode};
-use holdfast_proto::slot::SLOT_COUNT;
+use holdfast_proto::slot::{SLOT_COUNT, Slot};
 use std::cmp::Reverse;
 
 const METRICS: [&str; 4] = ["key-count", "cpu-usec", "network-bytes-in", "network-bytes-out"];
@@ -90,10 +90,12 @@ pub(super) fn wrong(request: &RawRequest, enabled: bool) -> Option<BytesMut> {
 }
 
 /// `parts`: of every shard its slots that have keys, each followed by their number; then an array for each slot
-/// that was used, of its number and the other metrics.
+/// that was used, of its number and the other metrics. Slots that are not `is_served` are left out, as Redis leaves out
+/// those of other nodes: zeros would say that they are empty.
 pub(super) fn merge(
     request: &RawRequest,
     parts: &[Bytes],
+    is_served: impl Fn(Slot) -> bool,
     enabled: bool,
     resp3: bool,
     out: &mut BytesMut,
@@ -115,9 +117,12 @@ pub(super) fn merge(
             }
         }
     }
-    let mut slots: Vec<usize> = (0..figures.len()).collect();
+    let served = (0..SLOT_COUNT).filter(|slot| Slot::new(*slot).is_some_and(&is_served));
+    let mut slots: Vec<usize> = served.map(usize::from).collect();
     match Wanted::parse(request, enabled) {
-        Ok(Wanted::Range(start, end)) => slots = (start.into()..=end.into()).collect(),
+        Ok(Wanted::Range(start, end)) => {
+            slots.retain(|slot| (usize::from(start)..=end.into()).contains(slot))
+        }
         Ok(Wanted::Ordered { metric, descending, limit }) => {
             match descending {
                 true => slots.sort_by_key(|slot| Reverse(figures[*slot][metric])),
@@ -158,7 +163,7 @@ mod tests {
         let parts = parts.map(Bytes::from_static);
         let shown = |words: &str| {
             let mut out = BytesMut::new();
-            merge(&request(words), &parts, false, false, &mut out);
+            merge(&request(words), &parts, |_| true, false, false, &mut out);
             let value = reply::parse(&out.freeze()).unwrap();
             let pairs = value.as_array().unwrap().iter().map(|entry| {
                 let entry = entry.as_array().unwrap();
