@@ -10,6 +10,7 @@ use std::time::Duration;
 use holdfast_proto::v1;
 
 use super::election::{self, Cause, Election};
+use super::metadata::command::SetHealth;
 use super::quorum::Verdict;
 use super::view::{ClusterView, Primary, Restarted, quorum};
 
@@ -306,7 +307,9 @@ impl Policy {
     fn record_health(&mut self, now: Duration, view: &ClusterView, out: &mut Vec<Effect>) {
         for info in &view.topology.nodes {
             let Some(node) = view.nodes.get(&info.id()) else { continue };
+            let has_restarted = (1..info.incarnation).contains(&node.incarnation);
             let (up, reason) = match node.verdict {
+                Verdict::ObjectivelyDown { .. } if has_restarted => (false, SetHealth::STARTING),
                 Verdict::ObjectivelyDown { hard: true } => (false, "its process is gone"),
                 Verdict::ObjectivelyDown { hard: false } => (false, "it does not answer"),
                 Verdict::Up => (true, "it answers"),
@@ -438,6 +441,15 @@ mod tests {
         dead(&mut view, 2, true);
         let effects = step(&mut Policy::default(), 1030, &view, Input::Wake);
         assert_matches!(effects[..], [Effect::RecordHealth { node: NodeId(2), up: false, .. }]);
+    }
+
+    #[test]
+    fn the_verdict_on_a_former_process_is_no_second_crash() {
+        let mut view = three_nodes();
+        dead(&mut view, 2, true);
+        topology_mut(&mut view).nodes[1].incarnation = 101;
+        let effects = step(&mut Policy::default(), 1030, &view, Input::Wake);
+        assert_matches!(effects[..], [Effect::RecordHealth { reason: SetHealth::STARTING, .. }]);
     }
 
     #[test]

@@ -185,6 +185,12 @@ pub struct SetHealth {
     pub reason: String,
 }
 
+impl SetHealth {
+    /// The reason while a restarted process has registered and answers no heartbeat yet. That is no second crash, and
+    /// makes no event.
+    pub const STARTING: &str = "it has not answered since it started again";
+}
+
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct SetClock {
     #[prost(uint64, tag = "1")]

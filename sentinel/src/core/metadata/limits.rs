@@ -109,7 +109,7 @@ pub(super) fn check_node(node: &v1::NodeInfo) -> Result<(), Rejection> {
         ("heartbeat_addr", &node.heartbeat_addr),
         ("control_addr", &node.control_addr),
     ];
-    let others = [&node.metrics_addr, &node.zone];
+    let others = [&node.metrics_addr, &node.zone, &node.name];
     check_names(fields.iter().map(|(_, value)| *value).chain(others))?;
     match fields.iter().find(|(_, value)| value.is_empty()) {
         Some((name, _)) => Err(Rejection::Invalid(format!("the node has no {name}"))),

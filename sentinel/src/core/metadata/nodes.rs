@@ -100,7 +100,11 @@ impl Metadata {
         }
         let text = match node.peer_addr.is_empty() {
             true => format!("node {id} is forgotten"),
-            false => format!("node {id} ({}) was removed by an operator", node.link_addr),
+            false if node.name.is_empty() => {
+                format!("node {id} ({}) was removed by an operator", node.link_addr)
+            }
+            // Its entry may go, and then only this text tells which name the id had.
+            false => format!("{} (id {id}) was removed by an operator", node.name),
         };
         if hosts {
             *node = without_addresses(node);
@@ -169,7 +173,7 @@ impl Metadata {
         if restarted {
             end_duty(topology, id);
         }
-        if former != command.health {
+        if former != command.health && command.reason != SetHealth::STARTING {
             let (kind, what) = match v1::NodeHealth::try_from(command.health) {
                 Ok(v1::NodeHealth::Up) => ("node-up", "up"),
                 _ => ("node-down", "down"),
@@ -205,6 +209,7 @@ fn without_addresses(node: &v1::NodeInfo) -> v1::NodeInfo {
     v1::NodeInfo {
         id: node.id,
         instance: node.instance.clone(),
+        name: node.name.clone(),
         zone: node.zone.clone(),
         incarnation: node.incarnation,
         health: v1::NodeHealth::ObjectivelyDown.into(),

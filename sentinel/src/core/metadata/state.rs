@@ -592,7 +592,9 @@ impl Metadata {
         let report = event.failover.as_mut().expect("failover_mut finds events with a report");
         let base = event.time_ms.saturating_sub(report.elected_ms as u64);
         let reply_ms = seen.first_reply_unix_ms.saturating_sub(base) as f64;
-        if seen.first_reply_unix_ms != 0
+        // Where no request waited, the first reply only tells when a client next sent one.
+        if seen.held > 0
+            && seen.first_reply_unix_ms != 0
             && !(report.first_reply_ms > 0.0 && report.first_reply_ms <= reply_ms)
         {
             report.first_reply_ms = reply_ms;

@@ -672,6 +672,37 @@ fn a_failover_is_recorded_once_and_amended_by_the_proxies() {
 }
 
 #[test]
+fn a_reply_that_nobody_waited_for_does_not_lengthen_a_failover() {
+    let mut state = cluster();
+    let report = v1::FailoverReport { shard: 1, term: 6, elected_ms: 109.0, ..Default::default() };
+    let record = RecordFailover { report: Some(report), last_alive_ms: 50_000 };
+    apply(&mut state, Command::RecordFailover(record)).unwrap();
+    let first_reply_unix_ms = 54_088;
+    let seen =
+        v1::ProxyFailoverReport { shard: 1, term: 6, first_reply_unix_ms, ..Default::default() };
+    apply(&mut state, Command::AmendFailover(AmendFailover { seen: Some(seen) })).unwrap();
+    assert_eq!(state.events_after(0, 1).next().unwrap().failover, Some(report));
+}
+
+#[test]
+fn one_crash_is_one_event_though_the_next_process_registers_before_it_answers() {
+    use v1::NodeHealth::{ObjectivelyDown, Up};
+    let set_health = |health: v1::NodeHealth, incarnation, reason: &str| {
+        let (health, reason) = (health.into(), reason.to_owned());
+        Command::SetHealth(SetHealth { node: 1, health, incarnation, reason })
+    };
+    let mut state = cluster();
+    let before = state.last_event_id();
+    apply(&mut state, set_health(ObjectivelyDown, 1, "its process is gone")).unwrap();
+    apply(&mut state, register(node("a", 1000, 2))).unwrap();
+    apply(&mut state, set_health(ObjectivelyDown, 2, SetHealth::STARTING)).unwrap();
+    assert_eq!(state.topology().unwrap().nodes[0].health(), ObjectivelyDown);
+    apply(&mut state, set_health(Up, 2, "it answers")).unwrap();
+    let kinds: Vec<&str> = state.events_after(before, 0).map(|it| it.kind.as_str()).collect();
+    assert_eq!(kinds, ["node-down", "node-started", "node-up"]);
+}
+
+#[test]
 fn the_history_is_bounded_and_its_ids_go_on() {
     let mut state = cluster();
     let before = state.last_event_id();
