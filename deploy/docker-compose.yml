@@ -76,6 +76,9 @@ services:
       --sentinel=sentinel-1
       --sentinel=sentinel-2
       --sentinel=sentinel-3
+      --dashboard-url=https://localhost:${HOLDFAST_DASHBOARD_PORT_1:-8443}
+      --dashboard-url=https://localhost:${HOLDFAST_DASHBOARD_PORT_2:-8444}
+      --dashboard-url=https://localhost:${HOLDFAST_DASHBOARD_PORT_3:-8445}
       --node=node-1
       --node=node-2
       --node=node-3

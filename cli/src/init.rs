@@ -54,6 +54,9 @@ pub(crate) struct InitArgs {
     /// Host name of a sentinel; 1, 3 or 5 times.
     #[arg(long = "sentinel", required = true, value_name = "HOST")]
     sentinels: Vec<String>,
+    /// Where browsers reach each sentinel's dashboard, in the order of --sentinel [default: https://HOST:8443].
+    #[arg(long = "dashboard-url", value_name = "URL")]
+    dashboard_urls: Vec<String>,
     /// Host name of a node, with its failure domain if it has one.
     #[arg(long = "node", required = true, value_name = "HOST[=ZONE]")]
     nodes: Vec<String>,
@@ -230,6 +233,12 @@ impl InitArgs {
         if ![1, 3, 5].contains(&self.sentinels.len()) {
             bail!("give --sentinel 1, 3 or 5 times");
         }
+        if ![0, self.sentinels.len()].contains(&self.dashboard_urls.len()) {
+            bail!("give --dashboard-url once for each --sentinel, or not at all");
+        }
+        if let Some(url) = self.dashboard_urls.iter().find(|url| !url.starts_with("https://")) {
+            bail!("--dashboard-url must begin with https://, which {url:?} does not");
+        }
         if !(1..=64).contains(&self.shards) {
             bail!("--shards must be 1 to 64");
         }
@@ -299,6 +308,7 @@ impl InitArgs {
             peer: machines.port(host, METADATA_PORT),
             metrics: machines.port(host, METRICS_PORT),
             dashboard: machines.port(host, DASHBOARD_PORT),
+            dashboard_url: self.dashboard_urls.get(number - 1).cloned(),
         }
     }
 

@@ -136,7 +136,7 @@ async fn a_shard_goes_on_from_folders_of_before_a_move_when_an_operator_says_so(
     put_back(&cluster, &NODES, old.path());
     until(&cluster, |status| put_back_count(status) == 6).await;
     let status = holdfast(&cluster, &["status"]);
-    assert!(String::from_utf8_lossy(&status.stdout).contains("old data folder"), "{status:?}");
+    assert!(String::from_utf8_lossy(&status.stdout).contains("old data directory"), "{status:?}");
     for shard in ["1", "2"] {
         recoverable(&cluster, shard).await;
         let done = holdfast(&cluster, &["recover", shard, "--yes", &format!("shard-{shard}")]);

@@ -47,6 +47,10 @@ pub struct Config {
     /// address, which then must not be 0.0.0.0 or [::].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub advertise_host: Option<String>,
+    /// What `status`, events and the dashboard call this node, and operators' commands accept for it: letters,
+    /// digits, `-`, `_` and `.`, beginning with a letter. Default: its host.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub name: String,
     /// Failure domain of this machine (rack, availability zone); replicas of a shard are spread
     /// over zones. Default: none.
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -96,6 +100,10 @@ impl ConfigFile for Config {
         if self.loops.is_some_and(|loops| !(1..=LOOPS_MAX).contains(&loops)) {
             return Err(("loops", format!("1 to {LOOPS_MAX}")));
         }
+        if !self.name.is_empty() && !is_name(&self.name) {
+            let text = "up to 63 letters, digits, '-', '_' or '.', beginning with a letter";
+            return Err(("name", text.to_owned()));
+        }
         let listens = [
             ("link-listen", self.link_listen),
             ("peer-listen", self.peer_listen),
@@ -109,6 +117,13 @@ impl ConfigFile for Config {
         }
         Ok(())
     }
+}
+
+/// One word that cannot be taken for a node's id or address.
+fn is_name(text: &str) -> bool {
+    text.len() <= 63
+        && text.starts_with(|c: char| c.is_ascii_alphabetic())
+        && text.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c))
 }
 
 /// When the log is synced in a persistence mode.
@@ -139,6 +154,15 @@ mod tests {
 
     fn error(text: &str) -> String {
         Config::from_text(Path::new("node.toml"), text).unwrap_err().to_string()
+    }
+
+    #[test]
+    fn a_name_is_one_word_and_no_number() {
+        let named = |name: &str| format!("name = {name:?}\n{}", sample());
+        assert_eq!(Config::from_text(Path::new("x"), &named("node-4")).unwrap().name, "node-4");
+        for name in ["4", "node 4", "db:7001", &"a".repeat(64)] {
+            assert!(error(&named(name)).contains("beginning with a letter"), "{name}");
+        }
     }
 
     #[test]

@@ -111,6 +111,7 @@ impl Bound {
             heartbeat_addr: address(&self.heartbeat)?,
             control_addr: address(&self.control)?,
             metrics_addr: address(&self.metrics)?,
+            name: config.name.clone(),
             zone: config.zone.clone(),
             stores_backups: config.backup.is_some(),
             ..v1::NodeInfo::default()

@@ -127,6 +127,10 @@ pub struct Member {
     pub api_addr: String,
     /// `host:port` of its metadata replication.
     pub peer_addr: String,
+    /// Where browsers reach its dashboard: the other sentinels' pages offer it when their own stops answering.
+    /// Default: its host, with the scheme and port of this sentinel's dashboard.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dashboard_url: Option<String>,
 }
 
 /// When a write is on disk.
@@ -190,6 +194,19 @@ impl Config {
         self.members.iter().find(|member| member.id == self.id)
     }
 
+    /// The addresses of the other sentinels' dashboards, as far as they are known.
+    pub(crate) fn other_dashboards(&self, dashboard: &Dashboard) -> Vec<String> {
+        let host = |member: &Member| Some(member.api_addr.rsplit_once(':')?.0.to_owned());
+        // One without a certificate listens on loopback; on this host the port is taken.
+        let by_default = |member: &Member| {
+            let other = host(member).filter(|_| dashboard.tls_cert_file.is_some());
+            let other = other.filter(|other| Some(other) != self.own().and_then(host).as_ref())?;
+            Some(format!("https://{other}:{}", dashboard.listen.port()))
+        };
+        let others = self.members.iter().filter(|member| member.id != self.id);
+        others.filter_map(|it| it.dashboard_url.clone().or_else(|| by_default(it))).collect()
+    }
+
     /// All sentinels, for the metadata.
     pub fn sentinels(&self) -> Vec<v1::SentinelInfo> {
         let info = |m: &Member| v1::SentinelInfo {
@@ -247,6 +264,10 @@ impl Config {
             return Err(("id", format!("no member has the id {}", self.id)));
         }
         for member in &self.members {
+            let is_web = |url: &&String| url.starts_with("https://") || url.starts_with("http://");
+            if let Some(url) = member.dashboard_url.as_ref().filter(|url| !is_web(url)) {
+                return Err(("dashboard-url", format!("{url:?} does not begin with https://")));
+            }
             for (key, addr) in [("api-addr", &member.api_addr), ("peer-addr", &member.peer_addr)] {
                 let port = addr.rsplit_once(':').map(|(_, port)| port.parse::<u16>());
                 if !matches!(port, Some(Ok(_))) {
@@ -368,5 +389,18 @@ mod tests {
         let refused = with("0.0.0.0:1", "").unwrap_err();
         assert!(refused.starts_with("sentinel.toml:17: dashboard: "), "{refused}");
         assert!(with("127.0.0.1:1", "tls-cert-file = \"/c\"\n").is_err());
+    }
+
+    #[test]
+    fn the_other_dashboards_are_configured_or_at_the_same_port() {
+        let member = |id, more| {
+            format!("[[members]]\nid = {id}\napi-addr = 's{id}:1'\npeer-addr = 's{id}:2'\n{more}\n")
+        };
+        let text = sample() + &member(2, "") + &member(3, "dashboard-url = 'https://third'");
+        let config = Config::from_text(Path::new("x"), &text).unwrap();
+        let (listen, file) = ("0.0.0.0:8443".parse().unwrap(), Some(PathBuf::from("tls.pem")));
+        let dashboard = Dashboard { listen, tls_cert_file: file.clone(), tls_key_file: file };
+        assert_eq!(config.other_dashboards(&dashboard), ["https://s2:8443", "https://third"]);
+        assert!(error(&text.replace("https://", "javascript:")).contains("dashboard-url"));
     }
 }

@@ -37,7 +37,7 @@ use crate::core::view::Primary;
 use crate::recall::{Inquiry, OPERATOR};
 use crate::shared::Sentinel;
 use crate::turns::{Turn, Turns};
-use crate::{backups, certificates, roles};
+use crate::{backups, certificates, reports, roles};
 
 /// Settings in one request; Redis has some 200 parameters.
 const SETTINGS_MAX: usize = 512;
@@ -446,7 +446,10 @@ impl Api for Service {
             let own = sentinels.iter_mut().filter(|s| s.sentinel == self.sentinel.config.id);
             own.for_each(|own| OPERATOR.clone_into(&mut own.waits_for));
         }
-        let resharding = self.sentinel.observer().resharding();
+        let mut resharding = self.sentinel.observer().resharding();
+        let mut copies = self.sentinel.observer().copies();
+        self.sentinel.name_nodes(resharding.iter_mut().map(|it| &mut it.trouble));
+        self.sentinel.name_nodes(copies.iter_mut().map(|it| &mut it.progress));
         let proxies_behind_rules =
             self.sentinel.observer().view().proxies_behind_rules().map(|id| id.0).collect();
         Ok(Response::new(v1::StatusReply {
@@ -457,7 +460,7 @@ impl Api for Service {
             sentinels,
             proxies: self.sentinel.proxy_statuses(),
             certificates: self.sentinel.certificate_statuses(),
-            copies: self.sentinel.observer().copies(),
+            copies,
             sentinel_leader: self.sentinel.group.published().leader.unwrap_or(SentinelId(0)).0,
             backups: backups::status(&self.sentinel),
         }))
@@ -466,9 +469,10 @@ impl Api for Service {
     async fn events(&self, request: Request<v1::EventsRequest>) -> Answer<v1::EventsReply> {
         let request = request.into_inner();
         self.check(&request.secret)?;
-        let metadata = self.sentinel.group.published().metadata;
+        let Published { metadata, topology, .. } = self.sentinel.group.published();
         let events = metadata.events_after(request.after_id, request.limit as usize);
-        Ok(Response::new(v1::EventsReply { events: events.cloned().collect() }))
+        let events = events.map(|event| reports::named_event(&topology, event)).collect();
+        Ok(Response::new(v1::EventsReply { events }))
     }
 
     async fn failover(&self, request: Request<v1::FailoverRequest>) -> Answer<v1::FailoverReply> {
@@ -480,7 +484,7 @@ impl Api for Service {
             .hand_over(request.author, ShardId(request.shard), NodeId(request.to_node))
             .await;
         let report = report.map_err(|reason| match self.check_leader() {
-            Ok(()) => Status::aborted(reason),
+            Ok(()) => Status::aborted(self.sentinel.named(&reason)),
             Err(not_leader) => not_leader,
         })?;
         Ok(Response::new(v1::FailoverReply { report: Some(report) }))
@@ -502,13 +506,13 @@ impl Api for Service {
             .is_some_and(|s| s.replicas.iter().any(|r| r.node == node));
         if !hosts {
             let text = format!("node {node} has no replica of shard {shard}");
-            return Err(Status::not_found(text));
+            return Err(Status::not_found(self.sentinel.named(&text)));
         }
         let addr = self.sentinel.addressee(NodeId(node));
         let addr = addr.ok_or_else(|| Status::not_found(format!("node {node} is gone")))?;
         let restarted = self.sentinel.orders.restart_replica(&addr, ShardId(shard)).await;
         restarted.map_err(|status| {
-            let text = format!("node {node}: {}", status.message());
+            let text = self.sentinel.named(&format!("node {node}: {}", status.message()));
             let is_down = self.sentinel.observer().view().verdict(NodeId(node)).is_down();
             // It may be this sentinel that is cut off: whoever leads next is asked again.
             if status.source().is_some() && !is_down {
@@ -533,7 +537,7 @@ impl Api for Service {
             let text = format!(
                 "node {node} runs: stop it first (`holdfast node drain` moves its copies away before that)"
             );
-            return Err(Status::failed_precondition(text));
+            return Err(Status::failed_precondition(self.sentinel.named(&text)));
         }
         self.propose_for(author, Command::RemoveNode(RemoveNode { node })).await?;
         Ok(Response::new(v1::RemoveNodeReply {}))
@@ -548,11 +552,12 @@ impl Api for Service {
         self.check(&request.secret)?;
         self.check_leader()?;
         let (node, duty, incarnation) = (request.node, request.duty(), request.incarnation);
-        let reply = match incarnation {
+        let mut reply = match incarnation {
             0 => checks::drain(self.sentinel.observer().view(), NodeId(node), duty),
             // It goes in any case.
             _ => v1::DrainNodeReply::default(),
         };
+        self.sentinel.name_nodes(reply.steps.iter_mut().chain(&mut reply.obstacles));
         // A drain outlasts a restart.
         let is_moot =
             incarnation != 0 && checks::is_drained(self.sentinel.observer().view(), NodeId(node));
@@ -568,10 +573,11 @@ impl Api for Service {
         let request = request.into_inner();
         self.check(&request.secret)?;
         self.check_leader()?;
-        let (reply, topology) = {
+        let (mut reply, topology) = {
             let observer = self.sentinel.observer();
             (checks::plan(observer.view(), &request), Arc::clone(&observer.view().topology))
         };
+        self.sentinel.name_nodes(reply.steps.iter_mut().chain(&mut reply.obstacles));
         if !reply.obstacles.is_empty() || request.dry_run {
             return Ok(Response::new(reply));
         }
@@ -604,6 +610,7 @@ impl Api for Service {
                 Err(obstacle) => reply.obstacles.push(obstacle),
             }
         }
+        self.sentinel.name_nodes(reply.steps.iter_mut().chain(&mut reply.obstacles));
         if let Some(step) = step.filter(|_| !request.dry_run) {
             self.propose_for(request.author, step.into()).await?;
         }
@@ -651,6 +658,7 @@ impl Api for Service {
         {
             remains.refusal = "its copies have changed meanwhile: look again".to_owned();
         }
+        self.sentinel.name_nodes([&mut remains.refusal]);
         Ok(Response::new(remains))
     }
 
@@ -743,8 +751,10 @@ impl Api for Service {
     async fn backups(&self, request: Request<v1::BackupsRequest>) -> Answer<v1::BackupsReply> {
         self.check(&request.into_inner().secret)?;
         self.check_leader()?;
-        let backups = self.sentinel.group.published().metadata.backups().all().to_vec();
-        let progress = self.sentinel.conductor().progress();
+        let mut backups = self.sentinel.group.published().metadata.backups().all().to_vec();
+        let mut progress = self.sentinel.conductor().progress();
+        self.sentinel.name_nodes(backups.iter_mut().map(|it| &mut it.error));
+        self.sentinel.name_nodes(progress.iter_mut().map(|it| &mut it.trouble));
         Ok(Response::new(v1::BackupsReply { backups, progress }))
     }
 

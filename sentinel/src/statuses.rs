@@ -22,6 +22,16 @@ impl Sentinel {
         topology
     }
 
+    /// A text for operators, with the nodes' names in place of their ids.
+    pub(crate) fn named(&self, text: &str) -> String {
+        crate::reports::names::annotate(&self.group.published().topology, text)
+    }
+
+    /// The same in place.
+    pub(crate) fn name_nodes<'a>(&self, texts: impl IntoIterator<Item = &'a mut String>) {
+        texts.into_iter().for_each(|text| *text = self.named(text));
+    }
+
     pub(crate) fn node_statuses(&self) -> Vec<v1::NodeStatus> {
         let now = clock::monotonic();
         let observer = self.observer();

@@ -45,6 +45,7 @@ fn configs(dir: &Path) -> Vec<Config> {
         id: at as u64 + 1,
         api_addr: format!("127.0.0.1:{}", ports[2 * at]),
         peer_addr: format!("127.0.0.1:{}", ports[2 * at + 1]),
+        dashboard_url: None,
     };
     let members: Vec<Member> = (0..3).map(member).collect();
     let config = |m: &Member| Config {

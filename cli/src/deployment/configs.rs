@@ -66,6 +66,8 @@ pub(crate) struct SentinelSite {
     pub(crate) peer: u16,
     pub(crate) metrics: u16,
     pub(crate) dashboard: u16,
+    /// Where browsers reach its dashboard, if not at its host and that port.
+    pub(crate) dashboard_url: Option<String>,
 }
 
 impl SentinelSite {
@@ -128,7 +130,7 @@ pub(crate) fn write(folder: &Path, deployment: &Deployment) -> anyhow::Result<Ve
         add("sentinel", index, deployment.sentinel(index))?;
     }
     for (index, node) in deployment.nodes.iter().enumerate() {
-        add("node", index, deployment.node(node))?;
+        add("node", index, deployment.node(index, node))?;
     }
     for (index, proxy) in deployment.proxies.iter().enumerate() {
         add("proxy", index, deployment.proxy(proxy))?;
@@ -152,7 +154,11 @@ impl Deployment {
     pub(crate) fn dashboards(&self) -> Vec<String> {
         let scheme = if self.dashboard_dir.is_some() { "https" } else { "http" };
         let address = |sentinel: &SentinelSite| sentinel.site.address(sentinel.dashboard);
-        self.sentinels.iter().map(|sentinel| format!("{scheme}://{}", address(sentinel))).collect()
+        let url = |sentinel: &SentinelSite| {
+            let published = sentinel.dashboard_url.clone();
+            published.unwrap_or_else(|| format!("{scheme}://{}", address(sentinel)))
+        };
+        self.sentinels.iter().map(url).collect()
     }
 
     /// The URI of each proxy.
@@ -166,11 +172,13 @@ impl Deployment {
 
     fn sentinel(&self, index: usize) -> Value {
         let this = &self.sentinels[index];
+        let dashboards = self.dashboards();
         let member = |(at, sentinel): (usize, &SentinelSite)| {
             json!({
                 "id": at + 1,
                 "api-addr": sentinel.site.address(sentinel.api),
                 "peer-addr": sentinel.site.address(sentinel.peer),
+                "dashboard-url": dashboards[at],
             })
         };
         let members: Vec<_> = self.sentinels.iter().enumerate().map(member).collect();
@@ -201,7 +209,7 @@ impl Deployment {
         })
     }
 
-    fn node(&self, node: &NodeSite) -> Value {
+    fn node(&self, index: usize, node: &NodeSite) -> Value {
         let mut value = json!({
             "cluster-id": self.cluster_id,
             "secret-file": self.config_dir.join("secret"),
@@ -215,6 +223,12 @@ impl Deployment {
         });
         if node.site.listen.is_unspecified() {
             value["advertise-host"] = json!(node.site.host);
+        }
+        // A node with a host of its own is called by that.
+        if self.nodes.iter().filter(|other| other.site.host == node.site.host).count() > 1
+            || node.site.listen.is_loopback()
+        {
+            value["name"] = json!(format!("node-{}", index + 1));
         }
         if !node.zone.is_empty() {
             value["zone"] = json!(node.zone);

@@ -6,6 +6,7 @@ use crate::cluster::ClusterArgs;
 use crate::output::say;
 use anyhow::bail;
 use holdfast_proto::resp::reply::Value;
+use holdfast_sentinel::reports::keys::printable;
 use indicatif::{HumanBytes, HumanCount, ProgressBar};
 use std::collections::BTreeMap;
 
@@ -110,7 +111,7 @@ async fn weigh(
 }
 
 fn text(value: &Value) -> String {
-    String::from_utf8_lossy(value.as_bytes().unwrap_or_default()).into_owned()
+    printable(value.as_bytes().unwrap_or_default()).into_owned()
 }
 
 fn print(found: &Found, cluster: &ClusterArgs) {
@@ -152,6 +153,12 @@ fn print(found: &Found, cluster: &ClusterArgs) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn names_that_are_not_utf8_stay_apart() {
+        let name = |bytes: &'static [u8]| text(&Value::Bulk(bytes.into()));
+        assert_eq!([name(b"k\xfe"), name(b"k\xff")], [r#""k\xfe""#, r#""k\xff""#]);
+    }
 
     #[test]
     fn the_largest_stay_in_order() {

@@ -182,9 +182,9 @@ fn examine_memory(status: &StatusReply, spec: &ClusterSpec) -> Vec<Advice> {
 fn examine_crowding(topology: &Topology) -> Option<Advice> {
     let crowding = Crowding::of(topology);
     let crowded = topology.nodes.iter().filter(|node| crowding.is_crowded(node.id()));
-    let nodes: Vec<String> = crowded.map(|node| node.id.to_string()).collect();
+    let nodes: Vec<String> = crowded.map(|node| reports::names::label(topology, node.id)).collect();
     let text = format!(
-        "node {} would not bear its copies if the data grew to maxmemory: the system would end it",
+        "{} would not bear its replicas if the data grew to maxmemory: the system would end it",
         nodes.join(" and ")
     );
     let remedy = "lower maxmemory, or give it more memory, or start a node in its zone with memory of its own: copies move there after a quiet minute, or by `holdfast node drain`";

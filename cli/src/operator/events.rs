@@ -22,13 +22,10 @@ pub(super) async fn run(args: &EventsArgs, cluster: &ClusterArgs) -> anyhow::Res
         }
         return Ok(());
     }
-    // The history is worth showing without names too.
-    let topology = access.topology().await.unwrap_or_default();
     let mut table = super::table(["time (UTC)", "event", "by", "what happened"]);
     for event in newest {
         let time = date_and_time(event.time_ms);
-        let text = reports::names::annotate(&topology, &event.text);
-        table.add_row([time, event.kind.clone(), event.author.clone(), text]);
+        table.add_row([time, event.kind.clone(), event.author.clone(), event.text.clone()]);
     }
     say!("{table}");
     Ok(())

@@ -5,6 +5,7 @@ use crate::cluster::ClusterArgs;
 use crate::output::say;
 use holdfast_proto::command;
 use holdfast_proto::command::key;
+use holdfast_sentinel::reports::keys::printable;
 use indicatif::HumanCount;
 use std::collections::HashMap;
 use std::time::Duration;
@@ -66,9 +67,10 @@ impl Seen {
     fn most(&self, count: usize) -> Vec<(&str, String, Uses)> {
         let mut keys: Vec<_> = self.keys.iter().collect();
         keys.sort_by_key(|(key, uses)| (std::cmp::Reverse(uses.reads + uses.writes), *key));
-        let shown = keys.into_iter().take(count).map(|((db, key), uses)| {
-            (db.as_str(), String::from_utf8_lossy(key).into_owned(), *uses)
-        });
+        let shown = keys
+            .into_iter()
+            .take(count)
+            .map(|((db, key), uses)| (db.as_str(), printable(key).into_owned(), *uses));
         shown.collect()
     }
 }

@@ -129,7 +129,7 @@ async fn wait_for_mode(access: &ClusterAccess, mode: PersistenceMode) -> anyhow:
         let Some(node) = awaited_for_persistence(&status, &topology).next() else { return Ok(()) };
         if Instant::now() > deadline {
             bail!(
-                "the plan is changed, but node {node} is not known to go by it yet: it will when it runs and hears of it"
+                "the plan is changed, but the node with id {node} is not known to go by it yet: it will when it runs and hears of it"
             );
         }
         tokio::time::sleep(Duration::from_millis(100)).await;

@@ -54,7 +54,7 @@ pub(super) async fn run(args: &StatusArgs, cluster: &ClusterArgs) -> anyhow::Res
 fn print_tables(status: &StatusReply, topology: &Topology, report: &Report) {
     match report.condition {
         Condition::Healthy => {
-            say!("healthy: all {} shards serve, no copy is missing", topology.shards.len())
+            say!("healthy: all {} shards serve, no replica is missing", topology.shards.len())
         }
         condition => say!("{}:", condition.word()),
     }
@@ -114,7 +114,7 @@ fn sentinels_table(status: &StatusReply, topology: &Topology) -> Table {
 }
 
 fn nodes_table(status: &StatusReply, topology: &Topology) -> Table {
-    let mut nodes = super::table(["node", "number", "zone", "health", "copies", "seen", "memory"]);
+    let mut nodes = super::table(["node", "id", "zone", "health", "replicas", "seen", "memory"]);
     for node in topology.nodes.iter().filter(|node| !node.link_addr.is_empty()) {
         let seen = node_status(status, node.id);
         let replicas = seen.map_or(&[][..], |seen| &seen.replicas);

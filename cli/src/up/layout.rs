@@ -237,6 +237,7 @@ impl Layout {
             peer: ports.peer,
             metrics: ports.metrics,
             dashboard: ports.dashboard,
+            dashboard_url: None,
         };
         let node = |(at, ports): (usize, &NodePorts)| NodeSite {
             site: here(),

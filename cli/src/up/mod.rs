@@ -7,6 +7,7 @@
 mod announcement;
 mod backup_dir;
 mod layout;
+mod node_order;
 mod removed;
 mod sign_in;
 mod status_line;
@@ -166,6 +167,7 @@ pub(crate) fn run(args: &UpArgs) -> anyhow::Result<()> {
             original.display()
         );
     }
+    let mut orders_nodes = !layout::was_used(&data_dir);
     let layout = Layout::of(&args)?;
     for port in layout.client_ports() {
         if !layout::is_free(port) {
@@ -205,8 +207,14 @@ pub(crate) fn run(args: &UpArgs) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         let mut stop = StopSignal::new()?;
-        let mut processes = Vec::new();
+        let mut processes: Vec<Process> = Vec::new();
+        let access = ClusterAccess::from_file(&data_dir.join(ClusterFile::NAME))?;
+        let started = Instant::now();
         for file in &files {
+            if orders_nodes && file.role == "node" {
+                let before = processes.iter().filter(|process| process.role == "node").count();
+                orders_nodes = node_order::await_registered(&access, before).await;
+            }
             let log = logs.join(format!("{}.log", file.name));
             processes.push(Process::start(
                 &file.name,
@@ -216,7 +224,7 @@ pub(crate) fn run(args: &UpArgs) -> anyhow::Result<()> {
                 sockets.as_deref(),
             )?);
         }
-        let result = live(&args, &layout, &mut processes, &mut stop).await;
+        let result = live(&args, &layout, &access, started, &mut processes, &mut stop).await;
         shut_down(&mut processes);
         result
     })
@@ -275,13 +283,13 @@ async fn may_do_without(process: &Process, access: &ClusterAccess) -> bool {
 async fn live(
     args: &UpArgs,
     layout: &Layout,
+    access: &ClusterAccess,
+    started: Instant,
     processes: &mut [Process],
     stop: &mut StopSignal,
 ) -> anyhow::Result<()> {
-    let access = ClusterAccess::from_file(&args.data_dir.join(ClusterFile::NAME))?;
     let mut ready = false;
     let mut status = status_line::StatusLine::new(!args.no_status);
-    let started = Instant::now();
     let mut next_status = Instant::now();
     let mut hint_at = Some(started + HINT_AFTER);
     let mut renewed_s = certificates::now_s();
@@ -290,7 +298,7 @@ async fn live(
         for process in processes.iter_mut() {
             if let Some(death) = process.supervise(Instant::now())? {
                 status.death(&death);
-                if !ready && process.restarts >= 5 && !may_do_without(process, &access).await {
+                if !ready && process.restarts >= 5 && !may_do_without(process, access).await {
                     bail!(
                         "{} does not start; see {}",
                         death.name,
@@ -305,7 +313,7 @@ async fn live(
         {
             ready = true;
             let took = started.elapsed();
-            let token = sign_in::token(&args.data_dir, &access).await;
+            let token = sign_in::token(&args.data_dir, access).await;
             announcement::announce(args, layout, took, &topology, token.ok().as_deref());
         }
         if !ready && hint_at.take_if(|at| Instant::now() >= *at).is_some() {
@@ -321,8 +329,8 @@ async fn live(
             next_status = Instant::now() + clock::until_next(STATUS_PERIOD);
             // Sentinels that do not answer must not keep anybody from being started again.
             let look = async {
-                removed::follow(&args.data_dir, &access, processes, &status).await;
-                status.update(&access, processes).await;
+                removed::follow(&args.data_dir, access, processes, &status).await;
+                status.update(access, processes).await;
             };
             tokio::select! {
                 () = look => {}

@@ -3,6 +3,7 @@
 use super::supervisor::{Death, Process};
 use crate::cluster::ClusterAccess;
 use holdfast_proto::v1::NodeHealth;
+use holdfast_sentinel::reports::names::name;
 use std::io::{IsTerminal, Write};
 
 /// One line that is redrawn in place on a terminal, and events above it.
@@ -54,7 +55,9 @@ impl StatusLine {
             .iter()
             .map(|shard| match shard.primary_node {
                 0 => format!("shard {}: no primary", shard.id),
-                node => format!("shard {}: n{node} (term {})", shard.id, shard.term),
+                node => {
+                    format!("shard {}: {} (term {})", shard.id, name(&topology, node), shard.term)
+                }
             })
             .collect();
         let restarts: u32 = processes.iter().map(|process| process.restarts).sum();

@@ -116,6 +116,7 @@ impl Cluster {
                 control_listen: ports::reserve(),
                 metrics_listen: ports::reserve(),
                 advertise_host: None,
+                name: String::new(),
                 zone: String::new(),
                 // Nodes of both kinds work together.
                 loops: Some(if id % 2 == 0 { 2 } else { 1 }),

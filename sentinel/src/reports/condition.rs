@@ -62,7 +62,7 @@ pub fn examine(status: &StatusReply, topology: &Topology, uris: &[String]) -> Re
     if topology.shards.is_empty() {
         let text = match topology.version == 0 && topology.cluster_id.is_empty() {
             true => {
-                "no sentinel that answers knows the cluster: it is not founded yet, or those that know it are away"
+                "no sentinel that answers knows the cluster: it is not bootstrapped yet, or those that know it are away"
             }
             false => "no shard is placed yet: are there enough nodes?",
         };
@@ -71,18 +71,15 @@ pub fn examine(status: &StatusReply, topology: &Topology, uris: &[String]) -> Re
     for shard in &topology.shards {
         examine_shard(status, topology, shard, &mut report);
     }
-    for finding in &mut report.findings {
-        *finding = names::annotate(topology, finding);
-    }
     // An entry without addresses is that of a node that is gone.
     for node in topology.nodes.iter().filter(|node| !node.link_addr.is_empty()) {
         let seen = status.nodes.iter().find(|seen| seen.node == node.id);
-        let name = names::name(topology, node.id);
+        let name = names::label(topology, node.id);
         match seen {
-            None => report.add(Condition::Degraded, format!("node {name} was never seen")),
+            None => report.add(Condition::Degraded, format!("{name} was never seen")),
             Some(seen) if seen.health() != NodeHealth::Up => {
                 let for_s = seen.last_seen_ms_ago / 1000;
-                let text = format!("node {name} is down, last seen {for_s} s ago");
+                let text = format!("{name} is down, last seen {for_s} s ago");
                 if hosts(topology, node.id) {
                     report.add(Condition::Degraded, text);
                 } else {
@@ -93,42 +90,41 @@ pub fn examine(status: &StatusReply, topology: &Topology, uris: &[String]) -> Re
             }
             Some(seen) if seen.follows_others => {
                 let text = format!(
-                    "node {name} follows sentinels at other addresses: if these have moved, restart it with their new ones"
+                    "{name} follows sentinels at other addresses: if these have moved, restart it with their new ones"
                 );
                 report.add(Condition::Degraded, text);
             }
             Some(seen) if seen.unreached && hosts(topology, node.id) => {
                 let leads = seen.replicas.iter().any(|replica| replica.serving);
-                let text = format!("no proxy reaches node {name} at {}", node.link_addr);
+                let text = format!("no proxy reaches {name} at {}", node.link_addr);
                 report.add(if leads { Condition::Down } else { Condition::Degraded }, text);
             }
             Some(seen) if seen.misses_topology => {
                 let text = format!(
-                    "node {name} hears the sentinels and gets no changes: can it connect to their API addresses?"
+                    "{name} hears the sentinels and gets no changes: can it connect to their API addresses?"
                 );
                 report.add(Condition::Degraded, text);
             }
             Some(seen) if seen.replicas.iter().any(|replica| replica.clogged) => {
                 let text = format!(
-                    "node {name} is short of disk space for a checkpoint: it takes no writes, and stays behind"
+                    "{name} is low on disk space for a checkpoint: it takes no writes, and stays behind"
                 );
                 report.add(Condition::Degraded, text);
             }
             Some(seen) if seen.short_of_room && hosts(topology, node.id) => {
-                let text =
-                    format!("node {name} is short of disk space or inodes: it takes no writes");
+                let text = format!("{name} is low on disk space or inodes: it takes no writes");
                 report.add(Condition::Degraded, text);
             }
             Some(seen) if seen.replicas.iter().any(|replica| replica.disk_hangs) => {
-                report.add(Condition::Degraded, format!("the disk of node {name} hangs"));
+                report.add(Condition::Degraded, format!("the disk of {name} hangs"));
             }
             Some(seen) if seen.replicas.iter().any(|replica| replica.fails_checkpoints) => {
-                let text = format!("node {name} cannot write checkpoints: its output says why");
+                let text = format!("{name} cannot write checkpoints: its output says why");
                 report.add(Condition::Degraded, text);
             }
             Some(seen) if seen.takes_no_orders => {
                 let text = format!(
-                    "the leading sentinel cannot give node {name} orders at {}",
+                    "the leading sentinel cannot send commands to {name} at {}",
                     node.control_addr
                 );
                 report.add(Condition::Degraded, text);
@@ -136,11 +132,11 @@ pub fn examine(status: &StatusReply, topology: &Topology, uris: &[String]) -> Re
             Some(seen) if !seen.missed_by.is_empty() => {
                 let sentinel = names::sentinel(topology, seen.missed_by[0]);
                 let at = &node.heartbeat_addr;
-                let text = format!("sentinel {sentinel} does not hear node {name} at {at}");
+                let text = format!("sentinel {sentinel} does not hear {name} at {at}");
                 report.add(Condition::Degraded, text);
             }
             Some(_) if node.duty() != NodeDuty::Serves => {
-                report.add(Condition::Healthy, format!("node {name} {}", duty_text(node.duty())));
+                report.add(Condition::Healthy, format!("{name} {}", duty_text(node.duty())));
             }
             Some(_) => {}
         }
@@ -153,6 +149,9 @@ pub fn examine(status: &StatusReply, topology: &Topology, uris: &[String]) -> Re
     }
     if let Some(backups) = &status.backups {
         examine_backups(backups, &mut report);
+    }
+    for finding in &mut report.findings {
+        *finding = names::annotate(topology, finding);
     }
     report
 }
@@ -247,7 +246,7 @@ fn examine_pauses(primary: &ReplicaStatus, report: &mut Report) {
     };
     let id = primary.shard;
     let text = format!(
-        "shard {id} {what}{effect}: an {cause} was set aside in the last ten minutes, see `holdfast events`"
+        "shard {id} {what}{effect}: an {cause} was quarantined in the last ten minutes, see `holdfast events`"
     );
     report.add(condition, text);
 }
@@ -275,14 +274,15 @@ fn examine_shard(
         let id = shard.id;
         let mut text = format!("shard {id} has no primary");
         if replicas.iter().any(|replica| replica.put_back) {
-            text += &format!(", and a copy from an old data folder: see `holdfast recover {id}`");
+            text +=
+                &format!(", and a replica from an old data directory: see `holdfast recover {id}`");
         }
         if let Some(heir) = shard.restoring_node() {
             text +=
                 &format!(": node {heir:#} is to restore it; `holdfast events` says if it cannot");
         } else if has_lost_its_voters(topology, shard) {
             text += &format!(
-                ", and has lost too many of its copies for good: see `holdfast recover {id}`"
+                ", and has lost too many of its replicas for good: see `holdfast recover {id}`"
             );
         }
         return report.add(Condition::Down, text);
@@ -290,7 +290,7 @@ fn examine_shard(
     if primary.missed_moves {
         let id = shard.id;
         let text = format!(
-            "shard {id} runs on data folders from before its slots moved, and lacks keys: see `holdfast recover {id}`"
+            "shard {id} runs on data directories from before its slots moved, and lacks keys: see `holdfast recover {id}`"
         );
         return report.add(Condition::Down, text);
     }
@@ -303,7 +303,7 @@ fn examine_shard(
     }
     if primary.refuses_writes {
         let text = format!(
-            "shard {} refuses all writes: make room on its nodes' disks, or `holdfast node drain` one that is short",
+            "shard {} refuses all writes: free space on its nodes' disks, or `holdfast node drain` one that is low",
             shard.id
         );
         report.add(Condition::Degraded, text);
@@ -332,7 +332,7 @@ fn examine_shard(
     let wanted = done.map_or(shard.replicas.len(), |copies| copies.wanted as usize);
     let progress = done.map_or("", |copies| copies.progress.as_str());
     if copies < wanted {
-        let mut text = format!("shard {}: {copies} of {wanted} copies", shard.id);
+        let mut text = format!("shard {}: {copies} of {wanted} replicas", shard.id);
         if !progress.is_empty() {
             text = format!("{text}; {progress}");
         }
@@ -340,7 +340,7 @@ fn examine_shard(
     } else if copies < shard.replicas.iter().filter(|r| r.role() == ReplicaRole::Voter).count() {
         // Until those have gone it bears fewer losses than its copies would.
         let text =
-            format!("shard {}: copies that are away still have a vote; {progress}", shard.id);
+            format!("shard {}: replicas that are away still have a vote; {progress}", shard.id);
         report.add(Condition::Degraded, text);
     } else if !progress.is_empty() {
         report.add(Condition::Healthy, format!("shard {}: {progress}", shard.id));
@@ -439,17 +439,17 @@ mod tests {
 
         status.nodes[1].replicas[0].applied_index = 7;
         let report = examine(&status, &topology, &[]);
-        assert_eq!(report.findings, ["shard 1: 2 of 3 copies"], "it is catching up");
+        assert_eq!(report.findings, ["shard 1: 2 of 3 replicas"], "it is catching up");
         status.nodes[2].replicas[0].held = true;
         let report = examine(&status, &topology, &[]);
-        assert_eq!(report.findings, ["shard 1: 1 of 3 copies"], "its machine lost power");
+        assert_eq!(report.findings, ["shard 1: 1 of 3 replicas"], "its machine lost power");
         status.nodes[2].replicas[0].held = false;
 
         status.nodes[1].health = NodeHealth::ObjectivelyDown.into();
         status.nodes[1].last_seen_ms_ago = 12_345;
         let report = examine(&status, &topology, &[]);
         assert_eq!(report.condition, Condition::Degraded);
-        let expected = ["shard 1: 2 of 3 copies", "node db2 is down, last seen 12 s ago"];
+        let expected = ["shard 1: 2 of 3 replicas", "node db2 is down, last seen 12 s ago"];
         assert_eq!(report.findings, expected);
 
         status.nodes[0].replicas[0].serving = false;
@@ -457,13 +457,25 @@ mod tests {
         assert_eq!(report.condition, Condition::Down);
         assert_eq!(report.findings[0], "shard 1 has no primary");
         topology.shards[0].replicas[0].origin = Some(ReplicaOrigin::default());
-        assert!(
-            examine(&status, &topology, &[]).findings[0].contains("node 1 (db1) is to restore it")
-        );
+        assert!(examine(&status, &topology, &[]).findings[0].contains("node db1 is to restore it"));
         topology.shards[0].term = 1;
         assert_eq!(examine(&status, &topology, &[]).findings[0], "shard 1 has no primary");
         topology.nodes.truncate(1);
         assert!(examine(&status, &topology, &[]).findings[0].ends_with("`holdfast recover 1`"));
+    }
+
+    #[test]
+    fn the_last_words_of_a_dead_primary_are_not_shown_as_present() {
+        let (mut status, topology) = cluster();
+        status.nodes[0].replicas[0].keys = 7;
+        let shown = |status: &StatusReply| {
+            let json = crate::reports::status(status, &topology, &Report::default());
+            let shard = &json["shards"][0];
+            (shard["keys"].as_u64(), shard["replicas"][0]["serving"].as_bool())
+        };
+        assert_eq!(shown(&status), (Some(7), Some(true)));
+        status.nodes[0].health = NodeHealth::ObjectivelyDown.into();
+        assert_eq!(shown(&status), (None, Some(false)));
     }
 
     #[test]
@@ -551,7 +563,7 @@ mod tests {
             let primary = &mut status.nodes[0].replicas[0];
             (primary.eviction_paused, primary.out_of_memory) = (eviction_paused, out_of_memory);
             let report = examine(&status, &topology, &[]);
-            (report.condition, report.findings.concat().contains("an eviction was set aside"))
+            (report.condition, report.findings.concat().contains("an eviction was quarantined"))
         };
         assert_eq!(examined(false, true), (Condition::Healthy, false));
         assert_eq!(examined(true, false), (Condition::Healthy, true));

@@ -1,7 +1,14 @@
 //! Entries of the history.
 
-use holdfast_proto::v1::{Event, FailoverReport};
+use holdfast_proto::v1::{Event, FailoverReport, Topology};
 use serde_json::{Value, json};
+
+use super::names;
+
+/// An entry as it is handed out: its text has the nodes' names in place of their ids.
+pub fn named_event(topology: &Topology, event: &Event) -> Event {
+    Event { text: names::annotate(topology, &event.text), ..event.clone() }
+}
 
 /// One entry.
 pub fn event(event: &Event) -> Value {

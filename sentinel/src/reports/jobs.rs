@@ -75,7 +75,7 @@ fn plan(status: &StatusReply, topology: &Topology) -> Job {
         let copies = status.copies.iter().find(|copies| copies.shard == shard.id);
         match copies.map_or((0, ""), |copies| (copies.there, copies.progress.as_str())) {
             (there, "") if there == wanted => None,
-            (there, "") => Some(format!("shard {}: {there} of {wanted} copies", shard.id)),
+            (there, "") => Some(format!("shard {}: {there} of {wanted} replicas", shard.id)),
             (_, progress) => Some(format!("shard {}: {progress}", shard.id)),
         }
     });
@@ -121,9 +121,9 @@ pub fn drain(status: &StatusReply, topology: &Topology, node: &NodeInfo) -> Opti
         NodeDuty::Restarts if leads => (State::Running, "hands its primaries over"),
         NodeDuty::Restarts => (State::Done, "leads nothing"),
         NodeDuty::Drained if condition::hosts(topology, node.id) => {
-            (State::Running, "gives its copies away")
+            (State::Running, "moves its replicas away")
         }
-        NodeDuty::Drained => (State::Done, "has no copies"),
+        NodeDuty::Drained => (State::Done, "has no replicas"),
     };
     Some(Job {
         id: of_drain(node.id),

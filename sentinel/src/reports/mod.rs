@@ -4,6 +4,7 @@
 pub mod certificates;
 pub mod condition;
 pub mod jobs;
+pub mod keys;
 pub mod names;
 pub mod resharding;
 
@@ -18,7 +19,7 @@ mod status;
 pub use access::{credentials, groups, operators};
 pub use backups::backups;
 pub use connection::{UNKNOWN_PASSWORD, known_password, percent_encode, uris};
-pub use events::{event, hand_over};
+pub use events::{event, hand_over, named_event};
 pub use settings::{accounts, parameters, users};
 pub use slowlog::slow;
 pub use status::{health_text, replica_status, role_text, sentinel_state, slots_text, status};

@@ -7,10 +7,8 @@ use serde_json::{Value, json};
 pub fn slow(entry: &Reply, whole: bool) -> Option<Value> {
     let [id, time_s, duration_us, arguments, more @ ..] = entry.as_array()? else { return None };
     let text = |value: &Reply| {
-        value
-            .as_bytes()
-            .map(|bytes| String::from_utf8_lossy(bytes).into_owned())
-            .unwrap_or_default()
+        let bytes = value.as_bytes().unwrap_or_default();
+        str::from_utf8(bytes).map_or_else(|_| super::keys::printable(bytes).into(), String::from)
     };
     let arguments: Vec<String> = arguments.as_array()?.iter().map(text).collect();
     let shown = if whole { &arguments[..] } else { &arguments[..arguments.len().min(1)] };

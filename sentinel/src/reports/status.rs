@@ -101,9 +101,12 @@ fn shard(status: &StatusReply, topology: &Topology, shard: &ShardInfo) -> Value 
         })
     };
     let copies = status.copies.iter().find(|copies| copies.shard == shard.id);
+    let mut states = shard.replicas.iter().filter_map(|r| replica_status(status, r.node, shard.id));
+    let primary = states.find(|state| state.serving);
     json!({
         "id": shard.id,
         "primary_node": shard.primary_node,
+        "keys": primary.map(|primary| primary.keys),
         "term": shard.term,
         "slots": slots_text(shard),
         "copies": copies.map(|copies| copies.there),
@@ -130,9 +133,10 @@ fn node_status(status: &StatusReply, node: u64) -> Option<&NodeStatus> {
     status.nodes.iter().find(|status| status.node == node)
 }
 
-/// What a node last said of its replica of a shard.
+/// What a node says of its replica of a shard; `None` while it is down, when its last words may no longer hold.
 pub fn replica_status(status: &StatusReply, node: u64, shard: u32) -> Option<&ReplicaStatus> {
-    node_status(status, node)?.replicas.iter().find(|replica| replica.shard == shard)
+    let node = node_status(status, node).filter(|node| node.health() == NodeHealth::Up)?;
+    node.replicas.iter().find(|replica| replica.shard == shard)
 }
 
 pub fn sentinel_state(sentinel: &SentinelStatus, leader: u64) -> &'static str {

@@ -1,14 +1,16 @@
-//! The largest keys, one step of SCAN at a time: the caller keeps the cursor, so nothing goes on when it leaves.
+//! Questions about keys: where one lives, and which are the largest.
 
 use std::sync::Arc;
 
 use axum::extract::{RawQuery, State};
+use holdfast_proto::placement::{self, Placement};
 use holdfast_proto::resp::reply::Value;
 use serde_json::json as object;
 
 use super::answer::{Answer, Problem, json};
-use super::reads::number;
+use super::reads::{number, parameter, spec};
 use super::{Desk, errands};
+use crate::reports::keys;
 
 /// Looked at in one step: few, so that clients are not kept waiting; fewer if their names are too long.
 const BATCHES: [&[u8]; 3] = [b"500", b"20", b"1"];
@@ -17,7 +19,22 @@ const NAMES_BYTES_MAX: usize = 400 << 10;
 /// Named in one answer.
 const SHOWN: usize = 20;
 
-/// `?database=N&cursor=C`
+/// `?key=K&database=N`: the slot that proxies send this key to, and whether a co-location rule decides that.
+pub(super) async fn slot(State(desk): State<Arc<Desk>>, RawQuery(query): RawQuery) -> Answer {
+    let key = parameter(query.as_deref(), "key").ok_or_else(|| Problem::bad("key is missing"))?;
+    let (key, spec) = (keys::parse(&key), spec(&desk));
+    let database = u16::try_from(number(query.as_deref(), "database")?.unwrap_or(0)).ok();
+    let database = database.filter(|database| u32::from(*database) < spec.databases);
+    let database = database.ok_or_else(|| Problem::bad("there is no such database"))?;
+    let rules = spec.settings.get(placement::SETTING).map_or("", String::as_str);
+    let placement = Placement::parse(rules).map_err(Problem::unavailable)?;
+    Ok(json(&object!({
+        "slot": placement.slot_of(database, &key).get(),
+        "colocated": placement.pinned_slot(database, &key).is_some(),
+    })))
+}
+
+/// `?database=N&cursor=C`: one step of SCAN. The caller keeps the cursor, so nothing goes on when it leaves.
 pub(super) async fn largest(State(desk): State<Arc<Desk>>, RawQuery(query): RawQuery) -> Answer {
     let asked = |name| number(query.as_deref(), name).map(|number| number.unwrap_or(0).to_string());
     let (database, cursor) = (asked("database")?, asked("cursor")?);
@@ -52,5 +69,5 @@ pub(super) async fn largest(State(desk): State<Arc<Desk>>, RawQuery(query): RawQ
 }
 
 fn text(value: &Value) -> String {
-    String::from_utf8_lossy(value.as_bytes().unwrap_or_default()).into_owned()
+    keys::printable(value.as_bytes().unwrap_or_default()).into_owned()
 }

@@ -59,6 +59,8 @@ pub(crate) struct Desk {
     cookie: String,
     /// Browsers come by TLS.
     tls: bool,
+    /// Offered by the pages when this sentinel stops answering.
+    other_dashboards: Vec<String>,
 }
 
 impl Desk {
@@ -134,6 +136,7 @@ pub(crate) fn start(
         token: internal::token(secret),
         cookie: format!("holdfast-{}", &to_hex(&config.cluster_id.0)[..8]),
         tls: tls.is_some(),
+        other_dashboards: config.other_dashboards(dashboard),
     });
     let runtime = holdfast_platform::runtime::of_one_thread()?;
     let serve = async move || {

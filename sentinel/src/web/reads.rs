@@ -1,6 +1,6 @@
 //! What operators read.
 
-use std::collections::BTreeMap;
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use axum::extract::{RawQuery, State};
@@ -8,6 +8,7 @@ use axum::routing::get;
 use axum::{Extension, Router};
 use holdfast_platform::clock;
 use holdfast_proto::resp::reply::Value;
+use holdfast_proto::slot::SLOT_COUNT;
 use holdfast_proto::v1::{ClusterSpec, OperatorRole, StatusReply, Topology};
 use serde_json::json as object;
 
@@ -15,6 +16,7 @@ use super::Desk;
 use super::admission::Caller;
 use super::answer::{Answer, Problem, json};
 use super::errands;
+use crate::core::group::Published;
 use crate::core::history::INTERVAL;
 use crate::core::metadata::access::role_name;
 use crate::reports;
@@ -30,6 +32,7 @@ pub(super) fn for_viewers() -> Router<Arc<Desk>> {
         .route("/events", get(events))
         .route("/figures", get(figures))
         .route("/slots", get(slots))
+        .route("/keyslot", get(super::keys::slot))
         .route("/slowlog", get(slowlog))
         .route("/parameters", get(parameters))
         .route("/backups", get(backups))
@@ -55,6 +58,7 @@ async fn me(State(desk): State<Arc<Desk>>, Extension(caller): Extension<Caller>)
         "role": role_name(caller.role),
         "version": env!("CARGO_PKG_VERSION"),
         "cookie": desk.cookie,
+        "other_dashboards": desk.other_dashboards,
     })))
 }
 
@@ -79,11 +83,11 @@ pub(super) fn spec(desk: &Desk) -> ClusterSpec {
 
 /// `?after=ID&last=N`: of this sentinel's own history, so also without the others.
 async fn events(State(desk): State<Arc<Desk>>, RawQuery(query): RawQuery) -> Answer {
-    let metadata = desk.group.published().metadata;
+    let Published { metadata, topology, .. } = desk.group.published();
     let last = number(query.as_deref(), "last")?.unwrap_or(ENTRIES) as usize;
     let after = number(query.as_deref(), "after")?.unwrap_or(0);
-    let events: Vec<_> = metadata.events_after(after, last).map(reports::event).collect();
-    Ok(json(&events))
+    let report = |event| reports::event(&reports::named_event(&topology, event));
+    Ok(json(&metadata.events_after(after, last).map(report).collect::<Vec<_>>()))
 }
 
 /// `?after=TIME_MS`
@@ -94,15 +98,20 @@ async fn figures(State(desk): State<Arc<Desk>>, RawQuery(query): RawQuery) -> An
     Ok(json(&object!({ "interval_ms": INTERVAL.as_millis() as u64, "points": points })))
 }
 
-/// How many keys each slot has.
+/// How many keys of database 0 each slot has; `null` for the slots of a shard that is down.
 async fn slots(State(desk): State<Arc<Desk>>) -> Answer {
     let command = ["CLUSTER", "SLOT-STATS", "SLOTSRANGE", "0", "16383"];
     let value = errands::run(&desk, &command).await?;
-    let keys = |slot: &Value| {
-        let [_, figures] = slot.as_array()? else { return None };
-        figures.as_array()?.get(1)?.as_integer()
+    let counted = |row: &Value| {
+        let [slot, metrics] = row.as_array()? else { return None };
+        Some((slot.as_integer()? as usize, metrics.as_array()?.get(1)?.as_integer()?))
     };
-    let keys: Vec<i64> = value.as_array().unwrap_or_default().iter().filter_map(keys).collect();
+    let mut keys = vec![None; SLOT_COUNT.into()];
+    for (slot, count) in value.as_array().unwrap_or_default().iter().filter_map(counted) {
+        if let Some(keys) = keys.get_mut(slot) {
+            *keys = Some(count);
+        }
+    }
     Ok(json(&object!({ "keys": keys })))
 }
 
@@ -153,10 +162,14 @@ async fn connection(State(desk): State<Arc<Desk>>) -> Answer {
     Ok(json(&object!({ "uris": uris })))
 }
 
+/// A text in the query, decoded.
+pub(super) fn parameter<'a>(query: Option<&'a str>, name: &str) -> Option<Cow<'a, str>> {
+    let pairs = form_urlencoded::parse(query.unwrap_or_default().as_bytes());
+    pairs.filter(|(known, _)| known == name).map(|(_, value)| value).last()
+}
+
 /// A number in the query.
 pub(super) fn number(query: Option<&str>, name: &str) -> Result<Option<u64>, Problem> {
-    let pairs = query.unwrap_or_default().split('&').filter_map(|pair| pair.split_once('='));
-    let pairs: BTreeMap<&str, &str> = pairs.collect();
     let wrong = |_| Problem::bad(format!("{name} must be a number"));
-    pairs.get(name).map(|value| value.parse().map_err(wrong)).transpose()
+    parameter(query, name).map(|value| value.parse().map_err(wrong)).transpose()
 }
