@@ -1,6 +1,6 @@
 // The frame: who is signed in, which page is open, how old the data are.
 import { html, render, useEffect, useState } from '/preact.js';
-import { call, useCluster } from '/data.js';
+import { call, endSession, useCluster } from '/data.js';
 import { Dialog, span } from '/parts.js';
 import { Overview } from '/overview.js';
 import { Topology } from '/topology.js';
@@ -21,8 +21,6 @@ const PAGES = [
   ['access', 'Access', Access],
   ['settings', 'Settings', Settings],
 ];
-// Three turns without an answer.
-const OLD_MS = 7000;
 
 // Dark or light, as the system says until somebody chooses.
 const themes = ['', 'light', 'dark'];
@@ -91,37 +89,54 @@ function SignIn({ done }) {
     </main>`;
 }
 
-// What is known stays on the page when nobody answers; then its age matters.
-function Freshness({ cluster }) {
+// What is known stays on the page when nobody answers; then its age matters, and where else to look.
+function Stale({ cluster }) {
   const [, turn] = useState(0);
   useEffect(() => {
     const timer = setInterval(() => turn((count) => count + 1), 1000);
     return () => clearInterval(timer);
   }, []);
-  const age = Date.now() - cluster.heard;
-  if (cluster.trouble && age > OLD_MS) {
-    return html`<p class="notice bad" role="alert">Nothing new for ${span(age)}: ${cluster.trouble}. This is what was known then.</p>`;
-  }
-  if (!cluster.status.sentinel_leader) {
-    return html`<p class="notice warn" role="alert">The sentinels have no leader: this is what one of them sees alone, and nothing can be changed now. Clients are served.</p>`;
-  }
-  return null;
+  const others = cluster.me?.other_dashboards ?? [];
+  return html`
+    <div class="notice bad" role="alert">
+      <p>Nothing new for ${span(Date.now() - cluster.heard)}: ${cluster.trouble}. This page shows what was known then.</p>
+      ${others.length > 0 && html`<p>Try another sentinel:${others.map((url) => html` <a href="${url.replace(/\/$/, '')}/${location.hash}">${url}</a>`)}</p>`}
+    </div>`;
+}
+
+function Freshness({ cluster }) {
+  if (cluster.stale) return html`<${Stale} cluster=${cluster} />`;
+  if (cluster.status.sentinel_leader) return null;
+  const served = cluster.status.condition === 'down' ? 'Not all data can be reached.' : 'Clients are served.';
+  return html`<p class="notice warn" role="alert">The sentinels have no leader: this is what one of them sees alone, and nothing can be changed now. ${served}</p>`;
+}
+
+function useSignOut(cluster) {
+  const [state, setState] = useState({ busy: false, error: '' });
+  const run = async () => {
+    setState({ busy: true, error: '' });
+    try {
+      await endSession();
+      cluster.signedOut();
+      setState({ busy: false, error: '' });
+    } catch (error) {
+      setState({ busy: false, error: error.message });
+    }
+  };
+  return { ...state, run };
 }
 
 function App() {
   const cluster = useCluster();
   const [path, title, Page] = usePage();
   const [theme, nextTheme] = useTheme();
-  const condition = cluster.status?.condition;
+  const signOut = useSignOut(cluster);
+  const condition = cluster.stale ? 'unknown' : cluster.status?.condition;
   useEffect(() => {
     document.title = condition && condition !== 'healthy' ? `${condition}: ${title} – Holdfast` : `${title} – Holdfast`;
   }, [title, condition]);
   if (cluster.me === false) return html`<${SignIn} done=${cluster.signedIn} />`;
   if (!cluster.status) return html`<main class="sign-in"><p class=${cluster.trouble ? 'notice bad' : 'quiet'}>${cluster.trouble || '…'}</p></main>`;
-  const signOut = async () => {
-    await call('DELETE', 'session').catch(() => {});
-    cluster.signedOut();
-  };
   return html`
     <nav aria-label="Pages"><div>
       <a class="brand" href="#/"><img src="/icon.svg" alt="" width="24" height="24" />Holdfast</a>
@@ -132,10 +147,11 @@ function App() {
       <div class="self">
         <span title="Your role: ${cluster.me.role}">${cluster.me.name}</span>
         <button onClick=${nextTheme}>${theme}</button>
-        <button onClick=${signOut}>Sign out</button>
+        <button onClick=${signOut.run} disabled=${signOut.busy}>${signOut.busy ? 'Signing out …' : 'Sign out'}</button>
       </div>
     </div></nav>
-    <main>
+    <main class=${cluster.stale ? 'stale' : undefined}>
+      ${signOut.error && html`<p class="notice bad" role="alert">You are still signed in: ${signOut.error}. Try again, or delete this site’s cookies.</p>`}
       <${Freshness} cluster=${cluster} />
       <${Page} cluster=${cluster} />
       <footer class="quiet">Cluster ${cluster.status.cluster_id.slice(0, 8)}, Holdfast ${cluster.me.version}</footer>

@@ -24,6 +24,8 @@ function tenfold(least, greatest) {
   return { high: (value) => Math.max(0, (Math.log10(value) - from) / steps), marks };
 }
 
+const clock = (ms) => new Date(ms).toLocaleTimeString('sv');
+
 function path(points, of, end, high) {
   let text = '';
   let before = -Infinity;
@@ -39,8 +41,8 @@ function path(points, of, end, high) {
 }
 
 // `lines`: name and what of a point. `top` is the scale's end if the values do not decide it; `limit` is drawn as a
-// line of its own.
-export function Chart({ title, points, lines, show, top, limit, wide, unit = 1000 }) {
+// line of its own. `stale`: the last point is not the present.
+export function Chart({ title, points, lines, show, top, limit, wide, stale, unit = 1000 }) {
   const [at, setAt] = useState(null);
   const end = points.at(-1)?.time_ms ?? 0;
   const values = points.flatMap((point) => lines.map(([, of]) => of(point))).filter((value) => value > 0);
@@ -71,7 +73,7 @@ export function Chart({ title, points, lines, show, top, limit, wide, unit = 100
         </svg>
         ${marks.map((mark) => html`<span class="scale" style=${{ top: `${100 * (1 - high(mark))}%` }}>${show(mark)}</span>`)}
       </div>
-      <div class="axis"><span>10 min ago</span><span>${at == null || !shown ? 'now' : new Date(shown.time_ms).toLocaleTimeString('sv')}</span></div>
+      <div class="axis"><span>${stale && shown ? clock(end - REACH_MS) : '10 min ago'}</span><span>${at == null && !stale ? 'now' : shown && clock(shown.time_ms)}</span></div>
     </figure>`;
 }
 

@@ -5,6 +5,13 @@ const EVERY_MS = 2000;
 // What the charts show.
 const REACH_MS = 600_000;
 const EVENTS_MAX = 1000;
+// A frozen sentinel accepts connections and never answers. A working one gives up on a proxy after 4 s, on the other
+// sentinels after 5 s and on a failover after 15 s, and may try several.
+const READ_TIMEOUT_MS = 20_000;
+const CHANGE_TIMEOUT_MS = 60_000;
+// What a page shows is stale when its sentinel has given no news for this long after it was asked.
+const STALE_MS = 5000;
+const NO_ANSWER = 'this sentinel does not answer';
 
 export class Refused extends Error {
   constructor(status, text) {
@@ -14,21 +21,23 @@ export class Refused extends Error {
 }
 
 // One request. An error's text is the API's own, which is for people.
-export async function call(method, path, body) {
-  const options = { method, headers: {} };
+export async function call(method, path, body, timeoutMs = method === 'GET' ? READ_TIMEOUT_MS : CHANGE_TIMEOUT_MS) {
+  const options = { method, headers: {}, signal: AbortSignal.timeout(timeoutMs) };
   if (body !== undefined) {
     options.headers['content-type'] = 'application/json';
     options.body = JSON.stringify(body);
   }
-  let answer;
+  let answer, text;
   try {
     answer = await fetch('/api/v1/' + path, options);
+    text = await answer.text();
   } catch {
-    throw new Refused(0, 'this sentinel does not answer');
+    const isChange = method !== 'GET' && path !== 'session';
+    throw new Refused(0, isChange ? `${NO_ANSWER}; the request may still take effect: see Events` : NO_ANSWER);
   }
-  const text = await answer.text();
-  const value = text ? JSON.parse(text) : null;
-  if (!answer.ok) throw new Refused(answer.status, value?.error ?? answer.statusText);
+  // A gateway in front of the sentinel answers with a page of its own.
+  const value = text && answer.headers.get('content-type')?.includes('json') ? JSON.parse(text) : null;
+  if (!answer.ok) throw new Refused(answer.status, value?.error ?? `HTTP ${answer.status} ${answer.statusText}`);
   return value;
 }
 
@@ -37,14 +46,20 @@ export const get = (path) => call('GET', path);
 const ROLES = ['viewer', 'connector', 'dba-operator', 'cluster-admin'];
 export const may = (me, role) => ROLES.indexOf(me?.role) >= ROLES.indexOf(role);
 
-// `{ me, status, points, events, heard, trouble }`: `heard` is when the last whole answer came, by this machine's clock;
-// what is known stays when none comes any more. `me` is null until it is known who asks, and false if nobody.
+// `{ me, status, points, events, heard, stale, trouble }`: `heard` is when the last whole answer came, by this machine's
+// clock. What is known stays when none comes any more, and is then `stale`. `me` is null until it is known who asks, and
+// false if nobody.
 export function useCluster() {
-  const [state, setState] = useState({ me: null, status: null, points: [], events: [], heard: 0, trouble: '' });
+  const [state, setState] = useState({ me: null, status: null, points: [], events: [], heard: 0, stale: false, trouble: '' });
   const known = useRef(state);
   const change = (news) => setState((known.current = { ...known.current, ...news }));
+  // Looks are numbered, so that a late answer does not undo a newer one or a sign-out.
+  const looks = useRef({ begun: 0, settled: 0 }).current;
 
   const look = async () => {
+    const number = ++looks.begun;
+    const isNews = () => number > looks.settled;
+    setTimeout(() => isNews() && change({ stale: true, trouble: known.current.trouble || NO_ANSWER }), STALE_MS);
     const { me, points, events } = known.current;
     try {
       const newestPoint = points.at(-1)?.time_ms ?? 0;
@@ -56,6 +71,8 @@ export function useCluster() {
         // A failover's entry is completed later, when the proxies have told what they saw.
         get(`events?after=${Math.max(0, newestEvent - 10)}&last=${EVENTS_MAX}`),
       ]);
+      if (!isNews()) return;
+      looks.settled = number;
       const oldest = (figures.points.at(-1)?.time_ms ?? newestPoint) - REACH_MS;
       const renewed = new Set(news.map((event) => event.id));
       change({
@@ -64,12 +81,19 @@ export function useCluster() {
         points: [...points, ...figures.points].filter((point) => point.time_ms >= oldest),
         events: [...events.filter((event) => !renewed.has(event.id)), ...news].slice(-EVENTS_MAX),
         heard: Date.now(),
+        stale: false,
         trouble: '',
       });
     } catch (error) {
-      if (error.status === 401) change({ me: false });
+      if (!isNews()) return;
+      if (error.status === 401) signedOut();
       else change({ trouble: error.message });
     }
+  };
+
+  const signedOut = () => {
+    looks.settled = looks.begun;
+    change({ me: false, status: null, stale: false, trouble: '' });
   };
 
   useEffect(() => {
@@ -78,6 +102,7 @@ export function useCluster() {
     const turn = async () => {
       clearTimeout(timer);
       if (!document.hidden && known.current.me !== false) await look();
+      clearTimeout(timer);
       if (!ended) timer = setTimeout(turn, EVERY_MS);
     };
     const seen = () => document.hidden || turn();
@@ -90,30 +115,35 @@ export function useCluster() {
     };
   }, []);
 
-  return { ...state, look, signedIn: () => (change({ me: null }), look()), signedOut: () => change({ me: false }) };
+  return { ...state, look, signedIn: () => (change({ me: null }), look()), signedOut };
 }
+
+// Only the sentinel can delete the cookie: until it has answered, the browser is still signed in.
+export const endSession = () => call('DELETE', 'session', undefined, STALE_MS);
 
 // `up` prints an address with a token behind the #, which browsers keep to themselves.
 async function signInByAddress() {
   const token = location.hash.match(/^#([0-9a-f]{64})$/)?.[1];
   if (!token) return;
   history.replaceState(null, '', '/#/');
-  await call('POST', 'session', { token }).catch(() => {});
+  await call('POST', 'session', { token }, STALE_MS).catch(() => {});
 }
 
 // The answer of one address for a page of its own: asked for when it opens, and by `again`.
 export function useAnswer(path, everyMs) {
   const [state, setState] = useState({ value: null, error: '' });
+  const asks = useRef({ begun: 0, settled: 0 }).current;
   const again = async () => {
-    try {
-      setState({ value: await get(path), error: '' });
-    } catch (error) {
-      setState((known) => ({ ...known, error: error.message }));
-    }
+    const number = ++asks.begun;
+    const news = await get(path).then((value) => ({ value, error: '' }), (error) => ({ error: error.message }));
+    if (number < asks.settled) return;
+    asks.settled = number;
+    setState((known) => ({ ...known, ...news }));
   };
   useEffect(() => {
     again();
-    const timer = everyMs && setInterval(() => document.hidden || again(), everyMs);
+    // Not while one is unanswered: they would take all of the browser's connections to this sentinel.
+    const timer = everyMs && setInterval(() => document.hidden || asks.settled < asks.begun || again(), everyMs);
     return () => clearInterval(timer);
   }, [path]);
   return { ...state, again };

@@ -13,8 +13,8 @@ const fits = (kind) => (event) => kind === '' || (kind === 'failovers' ? event.f
 
 // The times of a failover are in the picture below it.
 function text({ text, failover, shard }, status) {
-  const name = (id) => status.nodes.find((node) => node.id === id)?.name ?? `node ${id}`;
-  return failover ? `Shard ${shard}: ${name(failover.new_node)} is the primary, after ${name(failover.old_node)} (term ${failover.term}).` : text;
+  const name = (id) => status.nodes.find((node) => node.id === id)?.name ?? `node with id ${id}`;
+  return failover ? `Shard ${shard}: ${name(failover.new_node)} took over as primary from ${name(failover.old_node)} (term ${failover.term}).` : text;
 }
 
 export const EventRows = ({ events, status }) => html`

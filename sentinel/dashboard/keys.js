@@ -48,7 +48,7 @@ export function BigKeys({ cluster }) {
       ${found?.error && html`<p class="notice bad" role="alert">${found.error}</p>`}
       ${found?.largest && html`
         <${Rows} rows=${found.largest} id=${id} empty="No key." columns=${[
-          ['Key', (key) => html`<code>${key.key}</code>`, 'wide'],
+          ['Key', (key) => html`<code class="key">${key.key}</code>`, 'wide'],
           ['Type', (key) => key.type],
           ['Database', (key) => key.database, 'number'],
           ['Size', (key) => bytes(key.bytes), 'number'],

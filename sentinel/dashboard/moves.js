@@ -43,7 +43,7 @@ export function Moves({ cluster }) {
         <p class="quiet">No slots are moving.</p>
       <//>`;
   }
-  const [kind, state] = job.paused ? ['warn', 'paused'] : job.trouble ? ['warn', `held up: ${job.trouble}`] : ['good', 'moving'];
+  const [kind, state] = job.paused ? ['warn', 'paused'] : job.trouble ? ['warn', 'stalled'] : ['good', 'moving'];
   const pace = job.seconds_left == null ? '' : `, ${bytes(job.bytes_per_second)}/s, ${span(job.seconds_left * 1000)} left`;
   return html`
     <${Section} title="Moves: ${job.purpose}" aside=${may(cluster.me, 'dba-operator') && html`<${Steering} cluster=${cluster} paused=${job.paused} />`}>
@@ -51,6 +51,7 @@ export function Moves({ cluster }) {
         <${Badge} kind=${kind}>${state}<//> ${number(job.slots_moved)} of ${number(job.slots)} slots, ${bytes(job.bytes_moved)} of ${bytes(job.bytes)}${pace}
         <span class="meter" aria-hidden="true"><span style=${{ width: `${(100 * job.slots_moved) / job.slots}%` }}></span></span>
       </p>
+      ${job.trouble && !job.paused && html`<p class="notice warn">${job.trouble}</p>`}
       <${Rows} rows=${job.transfers.slice(0, TRANSFERS_SHOWN)} id=${(part) => part.last} empty="All have moved." columns=${[
         ['Still to move (striped on the map)', (part) => `${part.first}–${part.last}`, 'wide'],
         ['From shard', (part) => part.from, 'number'],

@@ -1,24 +1,11 @@
 // All 16,384 slots as a map: whose they are, and which ones hold most keys.
 import { html, useEffect, useRef, useState } from '/preact.js';
-import { useAnswer } from '/data.js';
-import { Loaded, Rows, Section, number } from '/parts.js';
+import { get, useAnswer } from '/data.js';
+import { Badge, Rows, Section, number } from '/parts.js';
 
 const SLOTS = 16384;
 const SIDE = 128;
-
-// The slot of a key, as Redis Cluster counts: CRC-16 (XMODEM) of what is between the first { and the next }.
-export function slotOf(key) {
-  let bytes = new TextEncoder().encode(key);
-  const open = bytes.indexOf(123);
-  const close = open < 0 ? -1 : bytes.indexOf(125, open + 1);
-  if (close > open + 1) bytes = bytes.subarray(open + 1, close);
-  let crc = 0;
-  for (const byte of bytes) {
-    crc ^= byte << 8;
-    for (let bit = 0; bit < 8; bit++) crc = ((crc << 1) ^ (crc & 0x8000 ? 0x1021 : 0)) & 0xffff;
-  }
-  return crc % SLOTS;
-}
+const NO_COUNTS = [];
 
 // `0-100,200-300` of each shard as one list of shards by slot.
 function owners(shards) {
@@ -77,35 +64,71 @@ function SlotMap({ owner, keys, transfers, chosen, choose }) {
     </div>`;
 }
 
+// The sentinel is asked, since co-location rules can put a key elsewhere than its hash does.
+function useKeySlot(key, database, found) {
+  const [state, setState] = useState({});
+  useEffect(() => {
+    let wanted = true;
+    const settle = (answer) => {
+      if (!wanted) return;
+      setState(answer);
+      found(answer.slot);
+    };
+    settle({});
+    if (key) get(`keyslot?${new URLSearchParams({ key, database: Number(database) })}`).then(settle, (error) => settle({ error: error.message }));
+    return () => { wanted = false; };
+  }, [key, database]);
+  return state;
+}
+
+function ShardRows({ shards, owner, keys }) {
+  const rows = shards.map((shard) => {
+    const counts = owner.flatMap((id, slot) => (id === shard.id ? [keys[slot]] : []));
+    const isKnown = counts.every((count) => count != null);
+    return { ...shard, slots: counts.length, counts: isKnown ? counts : null };
+  });
+  const counted = (fold) => (row) => (row.counts ? number(row.counts.reduce(fold, 0)) : 'unknown');
+  return html`
+    <${Rows} rows=${rows} id=${(row) => row.id} columns=${[
+      ['Shard', (row) => html`<span class="swatch" style=${{ background: colour(row.id) }}></span>${row.id} ${row.keys == null && html`<${Badge} kind="bad">no primary<//>`}`, 'value'],
+      ['Slots', (row) => number(row.slots), 'number'],
+      ['Keys', counted((sum, count) => sum + count), 'number'],
+      ['Fullest slot', counted((most, count) => Math.max(most, count)), 'number'],
+    ]} />`;
+}
+
 export function Slots({ cluster }) {
   const answer = useAnswer('slots', 10_000);
   const [chosen, setChosen] = useState(null);
   const [key, setKey] = useState('');
-  const { shards } = cluster.status;
+  const [database, setDatabase] = useState('0');
+  const located = useKeySlot(key, database, setChosen);
+  const { shards, spec } = cluster.status;
+  // The counts change when a shard goes down or comes back.
+  const serving = shards.filter((shard) => shard.keys != null).map((shard) => shard.id).join();
+  useEffect(() => { if (answer.value || answer.error) answer.again(); }, [serving]);
+  const keys = (!answer.error && answer.value?.keys) || NO_COUNTS;
   const owner = owners(shards);
   const transfers = cluster.status.resharding?.transfers ?? [];
   const target = transfers.find(({ first, last }) => first <= chosen && chosen <= last)?.to;
-  const find = (text) => {
-    setKey(text);
-    setChosen(text ? slotOf(text) : null);
-  };
+  if (!answer.value && !answer.error) return html`<${Section} title="Slots"><p class="quiet">…</p><//>`;
   return html`
     <${Section} title="Slots">
-      <${Loaded} answer=${answer}>${({ keys }) => html`
-        <div class="slots">
-          <${SlotMap} owner=${owner} keys=${keys} transfers=${transfers} chosen=${chosen} choose=${setChosen} />
-          <div>
-            <label>Where is a key?<input value=${key} placeholder="user:1000" onInput=${(event) => find(event.target.value)} spellcheck=${false} /></label>
-            <p class="chosen" aria-live="polite">${chosen == null
-              ? html`<span class="quiet">The stronger its colour, the more keys a slot has.</span>`
-              : html`Slot <b>${chosen}</b>: shard <b>${owner[chosen] ?? 'none'}</b>, ${number(keys[chosen] ?? 0)} keys${target && `; moves to shard ${target}`}`}</p>
-            <${Rows} rows=${shards} id=${(shard) => shard.id} columns=${[
-              ['Shard', (shard) => html`<span class="swatch" style=${{ background: colour(shard.id) }}></span>${shard.id}`],
-              ['Slots', (shard) => number(owner.filter((id) => id === shard.id).length), 'number'],
-              ['Keys', (shard) => number(keys.reduce((sum, count, slot) => sum + (owner[slot] === shard.id ? count : 0), 0)), 'number'],
-              ['Fullest slot', (shard) => number(keys.reduce((most, count, slot) => (owner[slot] === shard.id && count > most ? count : most), 0)), 'number'],
-            ]} />
+      <div class="slots">
+        <${SlotMap} owner=${owner} keys=${keys} transfers=${transfers} chosen=${chosen} choose=${setChosen} />
+        <div>
+          <div class="find">
+            <label>Where is a key?<input value=${key} placeholder="user:1000" onInput=${(event) => setKey(event.target.value)} spellcheck=${false} autocapitalize="off" /></label>
+            <label>Database<input type="number" min="0" max=${spec.databases - 1} value=${database} onInput=${(event) => setDatabase(event.target.value)} /></label>
           </div>
-        </div>`}<//>
+          ${located.error && html`<p class="notice bad" role="alert">${located.error}</p>`}
+          <p class="chosen" aria-live="polite">${chosen == null
+            ? html`<span class="quiet">The stronger its colour, the more keys a slot has.</span>`
+            : html`Slot <b>${chosen}</b>${located.colocated && located.slot === chosen && ' (by a co-location rule)'}: shard <b>${owner[chosen] ?? 'none'}</b>, ${keys[chosen] == null ? 'key count unknown' : `${number(keys[chosen])} keys in database 0`}${target && `; moves to shard ${target}`}`}</p>
+          ${answer.error && html`<p class="notice warn" role="alert">Keys cannot be counted now: ${answer.error}</p>`}
+          <${ShardRows} shards=${shards} owner=${owner} keys=${keys} />
+          <p class="quiet">Keys are those of database 0.</p>
+        </div>
+      </div>
     <//>`;
 }

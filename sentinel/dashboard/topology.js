@@ -17,7 +17,7 @@ function handOver(cluster, shard, node) {
     run: async ({ node }) => {
       const done = await call('POST', 'failovers', { shard: shard.id, node: Number(node) });
       cluster.look();
-      const to = shard.replicas.find((replica) => replica.node === done.to_node)?.name ?? `node ${done.to_node}`;
+      const to = shard.replicas.find((replica) => replica.node === done.to_node)?.name ?? `node with id ${done.to_node}`;
       return html`<p>${to} is the primary since ${done.elected_ms.toFixed(1)} ms after the order.</p>`;
     },
   });
@@ -121,7 +121,7 @@ function Node({ cluster, node }) {
       </header>
       ${node.memory > 0 && html`
         <p class="quiet">
-          Node ${node.id}: ${bytes(node.used_memory)} of ${bytes(node.memory)}
+          Data: ${bytes(node.used_memory)} of ${bytes(node.memory)}
           <${Meter} part=${(node.used_memory ?? 0) / node.memory} label="Memory used by data" />
         </p>`}
       ${node.clock_ahead_ms !== 0 && html`<p class="notice warn">Its clock is ${span(Math.abs(node.clock_ahead_ms))} ${node.clock_ahead_ms > 0 ? 'ahead' : 'behind'}.</p>`}
