@@ -573,7 +573,8 @@ mod tests {
     #[test]
     fn large_code_is_not_compiled_again() {
         let mut vm = Vm::new(0).unwrap();
-        let large = format!("return {{ {} }}", "function() end,".repeat(150_000));
+        // With blanks, or it would compile to too much for its length.
+        let large = format!("return {{ {} }}", format!("{:40}", "function() end,").repeat(150_000));
         vm.compile(&[0; 20], large.as_bytes(), "@user_script").unwrap();
         assert!(vm.lua.used_memory() > KEPT_MEMORY_MAX && vm.tidy(usize::MAX));
     }
@@ -645,7 +646,7 @@ mod tests {
     fn the_texts_of_caught_errors_count_as_its_memory() {
         let mut vm = Vm::new(0).unwrap();
         let code =
-            b"local s = ('x'):rep(2^20) for i = 1, 20 do pcall(cjson.encode_keep_buffer, s) end";
+            b"local s = ('x'):rep(16000) for i = 1, 1400 do pcall(cjson.encode_keep_buffer, s) end";
         vm.compile(&[0; 20], code, "@user_script").unwrap().call::<()>(()).unwrap();
         assert!(vm.lua.used_memory() < KEPT_MEMORY_MAX && !vm.tidy(usize::MAX));
     }

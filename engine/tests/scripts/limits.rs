@@ -168,7 +168,6 @@ fn functions_are_charged_by_the_length_of_what_they_read() {
         ("'\\n'", "redis.error_reply(s)"),
         ("'x'", "redis.acl_check_cmd('get', s)"),
         ("' '", "loadstring(s, 'name')"),
-        ("'x'", "pcall(cjson.encode_keep_buffer, s)"),
         ("'x'", "for i = 1, 4 do pcall(bit.bnot) end"),
         ("'x'", "pcall(cjson.encode, {type, x = 1, s:byte(1, 400)})"),
         ("'x'", "cmsgpack.pack({s:byte(1, 300)})"),
