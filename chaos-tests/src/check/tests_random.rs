@@ -93,7 +93,12 @@ fn has_order(operations: &[Operation], taken: &mut Vec<bool>, world: &World) -> 
         }
         let mut next = world.clone();
         let reply = next.apply(&operation.call);
-        if operation.reply().is_some_and(|seen| *seen != reply) {
+        let mut seen = operation.reply().cloned();
+        if let (Call::Members, Some(Reply::List(members))) = (&operation.call, &mut seen) {
+            // A set has no order.
+            members.sort_unstable();
+        }
+        if seen.is_some_and(|seen| seen != reply) {
             continue;
         }
         taken[at] = true;
