@@ -113,6 +113,17 @@ impl Cluster {
         Ok(())
     }
 
+    /// The same for a process that runs; returns when the faults are in force.
+    pub fn inject(&self, name: &str, faults: &str) -> anyhow::Result<()> {
+        self.set_faults(name, faults)?;
+        let (echo, begun) = (self.folder.join(name).join(faults::ECHO_FILE), Instant::now());
+        while !std::fs::read_to_string(&echo).is_ok_and(|read| read == faults) {
+            anyhow::ensure!(begun.elapsed().as_secs() < 60, "{name} does not read its faults");
+            std::thread::sleep(Duration::from_millis(5));
+        }
+        Ok(())
+    }
+
     /// What clients connect to.
     pub fn uri(&self) -> &str {
         &self.file.uris[0]

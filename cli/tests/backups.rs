@@ -807,9 +807,7 @@ async fn a_wrong_clock_of_the_leading_sentinel_does_not_date_a_backup() {
     let cluster = Cluster::start_after_boot(folder.path(), &options(1, 3), "0").await.unwrap();
     let first = json(&cluster.folder, &["backup", "create"]).await;
     let leader = cluster.status().await.unwrap().topology.unwrap().sentinel_leader;
-    cluster.set_faults(&format!("sentinel-{leader}"), "clock-offset-ms -86400000\n").unwrap();
-    // The processes look at the file every 20 ms.
-    tokio::time::sleep(Duration::from_millis(300)).await;
+    cluster.inject(&format!("sentinel-{leader}"), "clock-offset-ms -86400000\n").unwrap();
     let second = json(&cluster.folder, &["backup", "create"]).await;
     // Ids begin with the time, and end with a count.
     assert!(first["id"].as_str() < second["id"].as_str(), "{first} {second}");

@@ -23,10 +23,8 @@ async fn call(connection: &mut Connection, words: &[&str]) -> Value {
 
 fn make_deadly(cluster: &Cluster, how: &str) {
     for node in cluster.names("node") {
-        cluster.set_faults(&node, &format!("deadly {how}:deadly-{how}\n")).unwrap();
+        cluster.inject(&node, &format!("deadly {how}:deadly-{how}\n")).unwrap();
     }
-    // The processes look at the file every 20 ms.
-    std::thread::sleep(Duration::from_millis(300));
 }
 
 /// The answer to a read, however often its shard gives up waiting for a primary.
@@ -524,10 +522,8 @@ async fn a_change_that_ends_sentinels_does_not_get_into_their_log() {
     let cluster = Cluster::start_after_boot(folder.path(), &options(2, 3), "0").await.unwrap();
     fill(&cluster).await;
     for sentinel in cluster.names("sentinel") {
-        cluster.set_faults(&sentinel, "deadly abort:deadly\n").unwrap();
+        cluster.inject(&sentinel, "deadly abort:deadly\n").unwrap();
     }
-    // The processes look at the file every 20 ms.
-    std::thread::sleep(Duration::from_millis(300));
     let before = cluster.pids("sentinel");
     let user = ["ACL", "SETUSER", "deadly", "on"];
     let mut client = cluster.connect().await.unwrap();
@@ -553,10 +549,8 @@ async fn an_operator_decides_about_a_record_that_may_have_been_answered() {
     let shard = shard_of(&cluster, "{x}victim").await;
     let primary = cluster.node_name(cluster.primary(shard).await.unwrap()).await.unwrap();
     for node in cluster.names("node").into_iter().filter(|node| *node != primary) {
-        cluster.set_faults(&node, "deadly abort:deadly\n").unwrap();
+        cluster.inject(&node, "deadly abort:deadly\n").unwrap();
     }
-    // The processes look at the file every 20 ms.
-    std::thread::sleep(Duration::from_millis(300));
     let mut client = cluster.connect().await.unwrap();
     assert!(call(&mut client, &["SET", "{x}victim", "deadly"]).await.is_ok());
     cluster.signal(&primary, Signal::STOP).unwrap();

@@ -219,7 +219,7 @@ fn a_full_queue_drops_and_reports() {
     let cfg = TransportConfig { queue_bytes_max: 4 << 20, ..config(1, 1) };
     let a = Transport::start(cfg, listener, seen.clone()).unwrap();
     a.handle().set_peers(&peers(&[(2, deaf.local_addr().unwrap())]));
-    std::thread::sleep(Duration::from_millis(100));
+    let _connected = deaf.accept().unwrap();
     for n in 0..200 {
         a.handle().send(2, ShardId(1), append(n, 1 << 20));
     }

@@ -273,6 +273,9 @@ pub fn start(data_dir: Option<&Path>) -> Result<(), String> {
     spawned.map(drop).map_err(|error| error.to_string())
 }
 
+/// Beside [`FILE`]: what the process has read there last, for tests to wait for.
+pub const ECHO_FILE: &str = "faults.echo";
+
 struct Follower {
     path: PathBuf,
     text: String,
@@ -292,6 +295,7 @@ impl Follower {
             // Perhaps half written.
             Err(error) => tracing::warn!(error, "the file of faults is not understood"),
         }
+        let _ = std::fs::write(self.path.with_file_name(ECHO_FILE), &text);
         self.text = text;
     }
 }

@@ -51,6 +51,10 @@ impl Cluster {
     }
 
     async fn secure(&self) -> tokio_rustls::client::TlsStream<TcpStream> {
+        self.try_secure().await.unwrap()
+    }
+
+    async fn try_secure(&self) -> std::io::Result<tokio_rustls::client::TlsStream<TcpStream>> {
         let mut roots = rustls::RootCertStore::empty();
         roots.add(CertificateDer::from(self.authority.clone())).unwrap();
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
@@ -61,7 +65,7 @@ impl Cluster {
             .with_no_client_auth();
         let stream = connect(self.tls).await;
         let name = ServerName::try_from("localhost").unwrap();
-        TlsConnector::from(Arc::new(config)).connect(name, stream).await.unwrap()
+        TlsConnector::from(Arc::new(config)).connect(name, stream).await
     }
 
     /// Node 1 is gone, node 2 leads.
@@ -143,10 +147,11 @@ async fn increments_across_a_failover_count_once() {
         }
         write
     });
-    tokio::time::sleep(Duration::from_millis(100)).await;
+    let replies =
+        |counts: std::ops::Range<u32>| counts.map(|n| format!(":{n}\r\n")).collect::<String>();
+    expect(&mut read, &replies(2..2_000)).await;
     cluster.fail_over();
-    let replies: String = (2..=10_001).map(|n| format!(":{n}\r\n")).collect();
-    expect(&mut read, &replies).await;
+    expect(&mut read, &replies(2_000..10_002)).await;
     writer.await.unwrap();
 }
 
@@ -157,7 +162,11 @@ async fn a_replaced_certificate_is_used() {
     ask(&mut old, "PING\r\n", "+PONG\r\n").await;
     let (_, authority) = config(cluster._dir.path(), ports::reserve());
     cluster.authority = authority;
-    tokio::time::sleep(Duration::from_millis(2_500)).await;
+    let replaced = std::time::Instant::now();
+    while let Err(error) = cluster.try_secure().await {
+        assert!(replaced.elapsed() < Duration::from_secs(30), "{error}");
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
     let mut new = cluster.secure().await;
     ask(&mut new, "PING\r\n", "+PONG\r\n").await;
     ask(&mut old, "PING\r\n", "+PONG\r\n").await;

@@ -199,6 +199,28 @@ impl Cluster {
         self.until("all shards are served and all nodes up", 20, served).await
     }
 
+    /// Until the metadata name each shard's primary, and all three replicas have applied its log.
+    async fn settled(&self) {
+        let settled = |s: &v1::StatusReply| {
+            topology(s).shards.iter().all(|shard| {
+                let replicas = s.nodes.iter().flat_map(|n| &n.replicas);
+                let level = replicas.filter(|r| {
+                    r.shard == shard.id
+                        && r.last_term == shard.term
+                        && r.applied_index == r.last_index
+                });
+                serving(s, shard.id) == Some((shard.term, shard.primary_node)) && level.count() == 3
+            })
+        };
+        self.until("all replicas follow their primaries", 20, settled).await;
+    }
+
+    /// How often nodes have logged that they begin to serve.
+    fn elections_logged(&self) -> usize {
+        let logs = self.nodes.values().map(|node| std::fs::read_to_string(&node.log).unwrap());
+        logs.map(|log| log.matches("serving as primary").count()).sum()
+    }
+
     async fn primary(&self, shard: u32) -> (u64, u64) {
         let status = self.client.status().await.unwrap();
         serving(&status, shard).expect("the shard is served")
@@ -245,7 +267,7 @@ async fn kill_stop_restart_and_hand_over() {
     assert_eq!(cluster.primary(1).await.1, 1, "the preferred node leads first");
 
     for round in 0..3 {
-        tokio::time::sleep(Duration::from_secs(1)).await;
+        cluster.settled().await;
         let old = cluster.primary(1).await;
         cluster.node(old.1).kill();
         let (took, report) = cluster.failed_over(1, old).await;
@@ -257,7 +279,7 @@ async fn kill_stop_restart_and_hand_over() {
         eprintln!("all served again after {:?}", cluster.all_served().await);
     }
 
-    tokio::time::sleep(Duration::from_secs(1)).await;
+    cluster.settled().await;
     let old = cluster.primary(1).await;
     cluster.node(old.1).signal(Signal::STOP);
     // On a busy machine silence is believed so late that the replicas' own election may come first;
@@ -268,7 +290,7 @@ async fn kill_stop_restart_and_hand_over() {
     cluster.node(old.1).signal(Signal::CONT);
     cluster.all_served().await;
 
-    tokio::time::sleep(Duration::from_secs(1)).await;
+    cluster.settled().await;
     let old = cluster.primary(1).await;
     let report = cluster.client.failover(1, 0).await.unwrap().report.unwrap();
     eprintln!("planned: {:.1} ms", report.elected_ms);
@@ -281,8 +303,12 @@ async fn kill_stop_restart_and_hand_over() {
         sentinel.kill();
     }
     let old = report.new_node;
+    let (elections, killed) = (cluster.elections_logged(), Instant::now());
     cluster.node(old).kill();
-    tokio::time::sleep(Duration::from_secs(3)).await;
+    while cluster.elections_logged() == elections {
+        assert!(killed.elapsed() < Duration::from_secs(20), "nobody is elected");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
     cluster.sentinels.iter_mut().for_each(Process::start);
     cluster.until("sentinels work again", 10, |s| serving(s, 1).is_some()).await;
     let new = cluster.primary(1).await;
@@ -323,7 +349,7 @@ async fn a_node_that_lost_its_directory_is_replaced() {
 async fn the_leading_sentinel_dies_with_a_primary_and_balance_returns() {
     let mut cluster = Cluster::start(3).await;
     cluster.all_served().await;
-    tokio::time::sleep(Duration::from_secs(1)).await;
+    cluster.settled().await;
     let status = cluster.client.status().await.unwrap();
     let leader = topology(&status).sentinel_leader as usize;
     let old = cluster.primary(1).await;

@@ -7,6 +7,7 @@ use std::path::Path;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use holdfast_consensus::log::side_record::SideRecord;
 use holdfast_platform::config_file::Hex;
 use holdfast_proto::sentinel_client::{ClientError, SentinelClient};
 use holdfast_proto::v1;
@@ -255,10 +256,14 @@ async fn a_damaged_log_is_given_up_and_not_repaired() {
     let client = client(&configs);
     client.register_node(node("a", 1001)).await.unwrap();
     client.change_users(new_user("acknowledged")).await.unwrap();
-    // Long enough for the note of how far the log goes.
-    tokio::time::sleep(Duration::from_millis(1_500)).await;
-    running.remove(1).end();
     let log = configs[1].data_dir.join("log");
+    // The first entry of the term, the bootstrap, the leader, the node and the user.
+    let written = 5;
+    until("it has noted how far its log goes", async || {
+        SideRecord::synced_before_cut(&log, "another boot").values().any(|to| to.0 >= written)
+    })
+    .await;
+    running.remove(1).end();
     for file in std::fs::read_dir(&log).unwrap().map(|entry| entry.unwrap().path()) {
         if file.extension().is_some_and(|end| end == "raftlog") {
             let file = std::fs::OpenOptions::new().write(true).open(file).unwrap();
