@@ -107,7 +107,8 @@ class Compose(unittest.TestCase):
     @unittest.skipUnless(os.geteuid() == 0, "only root gives files away")
     def test_init_takes_over_the_volumes_of_a_cluster_that_ran_as_root(self):
         folder = pathlib.Path(self.enterContext(tempfile.TemporaryDirectory()))
-        for file in ("node-1/node-1/lock", "former-backups/0a/full/manifest", "backups/0b/full/manifest"):
+        former, present = "0a" * 16, "0b" * 16
+        for file in ("node-1/node-1/lock", f"former-backups/{former}/log", f"backups/{present}/log", "backups/not/ours"):
             (folder / "volumes" / file).parent.mkdir(parents=True)
             (folder / "volumes" / file).write_text("kept")
         init = [cluster.binary, "init", "--dir", folder / "config", "--hand-out", folder / "processes",
@@ -120,8 +121,8 @@ class Compose(unittest.TestCase):
             self.assertEqual({file.stat().st_uid for file in folder.rglob("*")}, {0})
         run(*init, env=environment)
         others = [file for file in folder.rglob("*") if file.stat().st_uid != 65532]
-        self.assertEqual(others, [folder / "volumes"])
-        self.assertEqual((folder / "volumes/backups/0a/full/manifest").read_text(), "kept")
+        self.assertEqual(sorted(others), [folder / it for it in ("volumes", "volumes/backups/not", "volumes/backups/not/ours")])
+        self.assertEqual((folder / f"volumes/backups/{former}/log").read_text(), "kept")
 
 
 class Image(unittest.TestCase):

@@ -5,10 +5,11 @@
 use super::{backup_keys, tree};
 use crate::output::say;
 use anyhow::{Context, ensure};
+use holdfast_platform::config_file::parse_hex;
 use holdfast_platform::folder_lock::FolderLock;
 use holdfast_platform::private;
 use std::fs;
-use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::fs::{MetadataExt as _, chown};
 use std::path::{Path, PathBuf};
 
 #[derive(clap::Args, Debug, Clone)]
@@ -59,30 +60,50 @@ impl VolumeArgs {
             !foreign.iter().any(is_in_use),
             "processes run as another user than {user}: stop them first (`docker compose stop`), or set HOLDFAST_USER to theirs"
         );
-        for path in foreign.iter().chain(written) {
+        let give = |path: &Path| {
             tree::give_to(path, user, group)
-                .with_context(|| format!("give {} to {user}:{group}", path.display()))?;
+                .with_context(|| format!("give {} to {user}:{group}", path.display()))
+        };
+        for volume in foreign {
+            if !volume.ends_with("backups") {
+                give(volume)?;
+                continue;
+            }
+            // A directory of the host, which may hold other things too.
+            for cluster in clusters(volume) {
+                give(&cluster)?;
+                private::restrict(&cluster);
+            }
+            chown(volume, Some(user), Some(group))
+                .context("give the backups' directory to the processes")?;
         }
-        foreign.into_iter().for_each(private::restrict);
-        Ok(())
+        written.iter().try_for_each(|path| give(path))
     }
 }
 
-/// The store has a directory for each cluster.
 fn move_backups(former: &Path, store: &Path) -> anyhow::Result<()> {
-    for cluster in entries(former) {
+    for cluster in clusters(former) {
         let moved = store.join(cluster.file_name().unwrap_or_default());
         // It also exists if both are the same volume.
-        if cluster.is_dir() && !moved.exists() {
+        if !moved.exists() {
             tree::relocate(&cluster, &moved)
                 .with_context(|| format!("move {}", cluster.display()))?;
             if let Ok(owner) = store.metadata() {
                 tree::give_to(&moved, owner.uid(), owner.gid())?;
             }
+            private::restrict(&moved);
             say!("moved {} to {}", cluster.display(), moved.display());
         }
     }
     Ok(())
+}
+
+/// A store has a directory for each cluster, named by its id.
+fn clusters(store: &Path) -> impl Iterator<Item = PathBuf> {
+    let is_id = |name: &std::ffi::OsStr| name.to_str().and_then(parse_hex::<16>).is_some();
+    entries(store)
+        .into_iter()
+        .filter(move |path| path.is_dir() && path.file_name().is_some_and(is_id))
 }
 
 fn entries(dir: &Path) -> Vec<PathBuf> {
