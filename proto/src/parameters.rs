@@ -206,6 +206,8 @@ settings! {
         cluster("list-max-listpack-size", Integer(-INT_MAX - 1, INT_MAX), "-2"),
         "list-max-ziplist-size",
     );
+    /// Whether primaries serve reads on a lease, which assumes that their clocks run during every pause. If not, each read waits for a ReadIndex round.
+    lease_reads: bool = operator("lease-reads", Kind::Bool, "yes");
     /// Databases that clients may use; 0: all that the cluster was founded with.
     max_databases: u32 = operator("max-databases", Integer(0, 1024), "0");
     /// Clients of each proxy; if it is not set, by its configuration file.

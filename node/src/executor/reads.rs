@@ -146,9 +146,10 @@ impl Executor {
             return;
         }
         self.refuse_parked_if_deposed();
-        self.shared.reads_came.store(true, Ordering::Relaxed);
+        // The lease is renewed only while reads come that can use it.
+        self.shared.reads_came.store(self.settings.lease_reads, Ordering::Relaxed);
         self.shared.counters.reads.fetch_add(batch.items.len() as u64, Ordering::Relaxed);
-        let has_lease = self.shared.lease_holds(clock::monotonic());
+        let has_lease = self.settings.lease_reads && self.shared.lease_holds(clock::monotonic());
         if has_lease {
             self.confirm_parked();
         }
