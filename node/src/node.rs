@@ -114,6 +114,7 @@ impl Bound {
             name: config.name.clone(),
             zone: config.zone.clone(),
             stores_backups: config.backup.is_some(),
+            architecture: std::env::consts::ARCH.to_owned(),
             ..v1::NodeInfo::default()
         })
     }
@@ -396,6 +397,7 @@ impl Joining<'_> {
                         v1::RegisterNodeReply { topology, ..reply }
                     }
                     Err(_) => {
+                        known.check_architecture(&info)?;
                         let version = known.version;
                         tracing::warn!(
                             version,

@@ -12,6 +12,7 @@
 #![forbid(unsafe_code)]
 
 pub mod acl;
+pub mod architecture;
 pub mod command;
 pub mod events;
 pub mod frame;

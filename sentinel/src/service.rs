@@ -141,6 +141,12 @@ impl Service {
         outcome.await.unwrap_or(Err(ProposeError::Unknown)).map_err(|error| self.failure(error))
     }
 
+    /// Not part of applying the registration: sentinels of an earlier release would apply it all the same.
+    fn check_architecture(&self, node: &v1::NodeInfo) -> Result<(), Status> {
+        let checked = self.sentinel.group.published().topology.check_architecture(node);
+        checked.map_err(|refusal| Status::failed_precondition(refusal.to_string()))
+    }
+
     fn check_not_waiting(&self, command: &Command) -> Result<(), Status> {
         if !self.sentinel.awaits_operator(command) {
             return Ok(());
@@ -261,6 +267,7 @@ impl Api for Service {
         self.check_leader()?;
         self.check_memory(request.known.as_ref())?;
         let node = request.node.unwrap_or_default();
+        self.check_architecture(&node)?;
         self.await_place(&node).await?;
         if request.address_elsewhere
             && let Some(owner) = self.sentinel.observer().view().only_copy_at_address_of(&node)
@@ -284,8 +291,12 @@ impl Api for Service {
             );
             self.note(String::new(), "node-displaced", 0, id, text).await;
         }
-        let command = Command::RegisterNode(RegisterNode::new(node));
-        let Outcome::NodeRegistered { id } = self.propose(command).await? else {
+        let command = Command::RegisterNode(RegisterNode::new(node.clone()));
+        let turn = self.turn_for(&command).await?;
+        // Again in its turn: the nodes of a new cluster register at the same time.
+        self.check_architecture(&node)?;
+        let Outcome::NodeRegistered { id } = self.propose_in(turn, String::new(), command).await?
+        else {
             return Err(Status::internal("registration gave no id"));
         };
         let topology = Some(roles::for_node(self.sentinel.topology_seen()));

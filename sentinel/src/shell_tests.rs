@@ -607,3 +607,39 @@ mod folders {
         assert!(snapshot.exists());
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn of_two_architectures_that_register_at_once_one_is_refused() {
+    let (sentinel, service) = start_sentinel();
+    let founded = || sentinel.group.published().metadata.is_founded();
+    until("the cluster is founded", Duration::from_secs(30), founded).await;
+    let register = async |architecture: &str| {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let addr = listener.local_addr().unwrap().to_string();
+        let node = v1::NodeInfo {
+            instance: architecture.to_owned(),
+            architecture: architecture.to_owned(),
+            link_addr: addr.clone(),
+            peer_addr: addr.clone(),
+            heartbeat_addr: addr.clone(),
+            control_addr: addr,
+            ..Default::default()
+        };
+        let request = v1::RegisterNodeRequest {
+            cluster_id: vec![10; 16].into(),
+            secret: vec![11; 32].into(),
+            node: Some(node),
+            ..Default::default()
+        };
+        loop {
+            match service.register_node(Request::new(request.clone())).await {
+                Err(status) if status.code() == tonic::Code::Unavailable => {}
+                answer => return answer.err(),
+            }
+        }
+    };
+    let (one, other) = tokio::join!(register("x86_64"), register("aarch64"));
+    let refusal = one.xor(other).expect("exactly one is refused");
+    assert!(refusal.message().contains("replicas would diverge"), "{refusal}");
+    assert_eq!(sentinel.group.published().topology.nodes.len(), 1);
+}

@@ -17,6 +17,8 @@ const WAIT_MAX: Duration = Duration::from_millis(500);
 pub(crate) struct Turns {
     /// One at a time, or all that are under way together would pass a bound.
     rules: Arc<Semaphore>,
+    /// One at a time, so that each is checked against those before it.
+    nodes: Arc<Semaphore>,
     settings: Arc<Semaphore>,
     others: Arc<Semaphore>,
 }
@@ -27,13 +29,14 @@ pub(crate) type Turn = OwnedSemaphorePermit;
 impl Turns {
     pub(crate) fn new() -> Self {
         let of = |permits| Arc::new(Semaphore::new(permits));
-        Self { rules: of(1), settings: of(TOGETHER_MAX), others: of(TOGETHER_MAX) }
+        Self { rules: of(1), nodes: of(1), settings: of(TOGETHER_MAX), others: of(TOGETHER_MAX) }
     }
 
     /// `None`: too many are waiting.
     pub(crate) async fn wait(&self, command: &Command) -> Option<Turn> {
         let queue = match command {
             _ if command.adds_rules() => &self.rules,
+            Command::RegisterNode(_) => &self.nodes,
             Command::SetSettings(_) => &self.settings,
             _ => &self.others,
         };
