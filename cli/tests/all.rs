@@ -17,6 +17,7 @@ mod plans;
 mod power;
 mod push;
 mod releases;
+mod reseeds;
 mod resharding;
 mod scripts;
 mod snapshot_reads;

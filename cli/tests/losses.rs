@@ -140,7 +140,7 @@ async fn a_shard_goes_on_from_its_last_copy_when_an_operator_says_so() {
 }
 
 /// Flips a bit of the first entry in a node's log that has `text`.
-fn damage_log(cluster: &Cluster, name: &str, text: &str) {
+pub(crate) fn damage_log(cluster: &Cluster, name: &str, text: &str) {
     damage_in(&cluster.folder.join(name).join("raft"), text);
 }
 

@@ -16,6 +16,7 @@ use crate::open::{self, Opened, ReplicaDisk};
 use crate::pull;
 use crate::records::InternalRecord;
 use crate::replica_thread::ReplicaThread;
+use crate::reseed;
 use crate::salvage;
 use crate::shared::NodeShared;
 use crate::turns::Turns;
@@ -372,7 +373,11 @@ impl Host {
         let Some(executor) = self.executors.remove(&shard) else { return };
         let (node, events) = (Arc::clone(&self.node), self.events.clone());
         let (folder, log_folder) = (self.disk.folder(shard), self.data.raft_dir());
+        let topology = Arc::clone(&self.topology.borrow());
         tokio::spawn(async move {
+            if let Some(handle) = node.shards.get(shard) {
+                reseed::save_source(&topology, &handle).await;
+            }
             if hand_over {
                 let (asker, answer) = oneshot::channel();
                 let order = Order::TransferLeader(v1::TransferLeader::default());
@@ -455,7 +460,11 @@ impl Host {
     fn report_amnesia(&self, report: v1::ReportAmnesiaRequest) {
         let (shard, raft_id) = (ShardId(report.shard), RaftId(report.raft_id));
         let (reason, may_open) = (&report.reason, report.may_open);
-        tracing::error!(%shard, %raft_id, reason, may_open, "replica may have lost entries");
+        if reason == reseed::AWAITS_SOURCE {
+            tracing::info!(%shard, %raft_id, reason, "replica waits");
+        } else {
+            tracing::error!(%shard, %raft_id, reason, may_open, "replica may have lost entries");
+        }
         let Some(sentinels) = self.sentinels.clone() else { return };
         tokio::spawn(async move {
             if let Err(error) = sentinels.report_amnesia(report).await {

@@ -76,6 +76,7 @@ mod pull;
 mod readiness;
 mod records;
 mod replica_thread;
+mod reseed;
 mod restore;
 mod salvage;
 mod script_kill;

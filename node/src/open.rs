@@ -543,7 +543,11 @@ fn find(
         (stored, reader) = disk.load_log(shard)?;
     }
     let origin = replica.origin.zip(stored.as_ref());
-    let origin = origin.filter(|(origin, former)| former.raft_id == RaftId(origin.raft_id));
+    let origin = origin.filter(|(origin, former)| {
+        // One that awaited another source has offered its predecessor's log under its own id.
+        let was_offered = former.raft_id.0 < origin.raft_id && former.last.0.0 == origin.last_index;
+        former.raft_id.0 == origin.raft_id || was_offered
+    });
     let is_refounded = origin.is_some() && !has_run(disk, shard, raft_id);
     if let Some((origin, former)) = origin {
         tracing::warn!(%shard, former = %former.raft_id, now = %raft_id, "the shard goes on from this replica alone");

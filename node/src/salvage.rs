@@ -3,6 +3,7 @@
 
 use crate::core::hosting::{OpenError, Opening};
 use crate::open::{ReplicaDisk, engine_config_of, has_run, last_entry_ms};
+use crate::reseed;
 use crate::shared::NodeShared;
 use holdfast_consensus::log::{readable_part, visit_after_checkpoint};
 use holdfast_consensus::state::HardState;
@@ -25,7 +26,9 @@ pub(crate) fn remains(
     let (shard, raft_id) = (what.shard(), what.raft_id());
     let (present, log) = disk.load_log(shard)?;
     let has_log = present.is_some();
-    let present = present.filter(|stored| stored.raft_id == raft_id);
+    // The disk then has the replica that this one is to replace.
+    let awaits_source = reseed::awaits_source(&what.info, &what.replica);
+    let present = present.filter(|stored| stored.raft_id == raft_id || awaits_source);
     let mut found = None;
     let mut look = |stored: &StoredState, log: &dyn LogReader| {
         let part = readable_part(log, shard, stored)?;
@@ -40,7 +43,9 @@ pub(crate) fn remains(
     match &present {
         Some(stored) => look(stored, &*log)?,
         // What it was to go on from has had less than was thought.
-        None if goes_on_from(what).is_some() && !has_run(disk, shard, raft_id) => {
+        None if (awaits_source || goes_on_from(what).is_some())
+            && !has_run(disk, shard, raft_id) =>
+        {
             disk.visit_damaged_log(shard, RaftId(0)..=raft_id, &mut look)?;
         }
         None => disk.visit_damaged_log(shard, raft_id..=raft_id, &mut look)?,
@@ -56,7 +61,9 @@ pub(crate) fn remains(
             Err(_) => None,
         };
         // A replica that was founded anew keeps checkpoints of the history that was given up for a while.
-        alone.take_if(|(at, _)| what.replica.origin.is_some() && at.time_ms < log_ms);
+        alone.take_if(|(at, _)| {
+            (awaits_source || what.replica.origin.is_some()) && at.time_ms < log_ms
+        });
     }
     for (LastWrite { unix_ms: last_entry_ms, time_ms: shard_time_ms }, stored) in
         [alone, found].into_iter().flatten()
@@ -109,7 +116,7 @@ pub(crate) fn bring_back_if_due(disk: &dyn ReplicaDisk, what: &Opening) -> Resul
     let (shard, raft_id) = (what.shard(), RaftId(origin.raft_id));
     let end = (LogIndex(origin.last_index), Term(origin.term));
     // A shorter one is what a process has left that ended here.
-    if disk.load_log(shard)?.0.is_some_and(|it| it.raft_id != raft_id || it.last.0 >= end.0)
+    if disk.load_log(shard)?.0.is_some_and(|it| it.raft_id > raft_id || it.last.0 >= end.0)
         || has_run(disk, shard, what.raft_id())
     {
         return Ok(());

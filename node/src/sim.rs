@@ -51,6 +51,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 
+pub use crate::reseed::AWAITS_SOURCE;
 pub use checkpoints::SimCheckpoints;
 pub(crate) use executors::Executors;
 pub use holdfast_engine::LEVEL;

@@ -85,6 +85,14 @@ impl v1::Topology {
     }
 }
 
+impl v1::ShardInfo {
+    /// The replica that `holdfast recover` reseeds the shard from, until it has served. Its first term is above that of its origin.
+    pub fn unread_source(&self) -> Option<&v1::ReplicaInfo> {
+        let is_unread = |origin: v1::ReplicaOrigin| origin.raft_id != 0 && self.term <= origin.term;
+        self.replicas.iter().find(|replica| replica.origin.is_some_and(is_unread))
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -297,7 +297,7 @@ impl World {
                 self.report_primary(at, shard.0, term.0);
             }
             sim::Event::Amnesia(report) => {
-                if !self.machines[at].may_forget {
+                if !self.machines[at].may_forget && report.reason != sim::AWAITS_SOURCE {
                     let v1::ReportAmnesiaRequest { shard, raft_id, reason, .. } = &report;
                     let text = format!("s{shard}: replica {raft_id} on node {}: {reason}", at + 1);
                     self.oracle.report("no replica forgets without a cause", text);

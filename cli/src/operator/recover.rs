@@ -150,7 +150,9 @@ fn doubt_beside_archive(
     }
     let shard = topology.shards.iter().find(|info| info.id == shard)?;
     let role = shard.replicas.iter().find(|replica| replica.raft_id == best.raft_id)?.role();
-    let is_unmade = matches!(role, ReplicaRole::Learner | ReplicaRole::Reserve);
+    // Until a source has served, its learners offer what they had before.
+    let is_unmade = matches!(role, ReplicaRole::Learner | ReplicaRole::Reserve)
+        && shard.unread_source().is_none();
     is_unmade.then_some(("was still being made", "--from-copy"))
 }
 

@@ -3,6 +3,7 @@
 //! The topology says what should be here, [`Input`] what came of it, [`Effect`] what is to be done
 //! next. Opening and closing take their time; meanwhile the topology may have changed again.
 
+use crate::reseed;
 use holdfast_proto::ids::{NodeId, RaftId, ShardId};
 use holdfast_proto::v1;
 use std::collections::{BTreeMap, BTreeSet};
@@ -160,6 +161,8 @@ struct Amnesiac {
     /// Why it must not run.
     reason: String,
     remains: Remains,
+    /// It is only reported so that its node's data can be offered to an operator: see [`reseed`].
+    awaits_source: bool,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -171,7 +174,7 @@ enum Remains {
 
 impl Amnesiac {
     fn new(reason: String) -> Self {
-        Self { reason, remains: Remains::Unknown }
+        Self { reason, remains: Remains::Unknown, awaits_source: false }
     }
 }
 
@@ -421,6 +424,15 @@ impl Hosting {
         let (shard, raft_id) = (what.shard(), what.raft_id());
         if let Some(reason) = self.unreadable.get(&raft_id).cloned() {
             return Some(Place::Waits { raft_id, again_at: None, reason });
+        }
+        if reseed::awaits_source(&what.info, &what.replica)
+            && self.stored.get(&shard) != Some(&raft_id)
+        {
+            let reason = reseed::AWAITS_SOURCE;
+            let waiting = || Amnesiac { awaits_source: true, ..Amnesiac::new(reason.to_owned()) };
+            self.amnesiacs.entry(raft_id).or_insert_with(waiting);
+        } else if self.amnesiacs.get(&raft_id).is_some_and(|it| it.awaits_source) {
+            self.amnesiacs.remove(&raft_id);
         }
         let amnesiac = self.amnesiacs.get_mut(&raft_id)?;
         let reason = amnesiac.reason.clone();

@@ -209,3 +209,23 @@ fn what_is_found_at_the_start_goes_if_it_is_nobodys_any_more() {
     topology.last_raft_id = 2000;
     assert_eq!(node.step(Input::Topology(Arc::new(topology))), ["open r11 of s1", "forget s2"]);
 }
+
+#[test]
+fn a_former_replica_is_offered_and_not_replaced_until_the_source_of_a_reseed_has_served() {
+    let reseeded = |term| {
+        let mut topology = Arc::unwrap_or_clone(topology(&[21]));
+        let shard = &mut topology.shards[0];
+        shard.replicas[0].origin =
+            Some(v1::ReplicaOrigin { raft_id: 12, term: 5, ..Default::default() });
+        shard.term = term;
+        Input::Topology(Arc::new(topology))
+    };
+    let mut node = Node::with(&[11]);
+    assert_eq!(node.step(reseeded(5)), ["close s1"]);
+    assert_eq!(node.step(Input::Closed { shard: SHARD }), ["lost r21", "examine r21"]);
+    let remains = Some(v1::ShardCopy { last_index: 70, ..Default::default() });
+    let examined = Input::Examined { shard: SHARD, raft_id: RaftId(21), remains };
+    assert_eq!(node.step(examined), ["lost r21 after 70"]);
+    assert_eq!(node.step(reseeded(6)), ["open r21 of s1"]);
+    assert!(node.opened(SHARD, Ok(())).is_empty());
+}

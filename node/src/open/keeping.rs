@@ -22,7 +22,7 @@ fn has_live_majority(topology: &v1::Topology, info: &v1::ShardInfo) -> bool {
         node.is_some_and(|node| !node.peer_addr.is_empty() && node.health() == v1::NodeHealth::Up)
     };
     let voters = info.replicas.iter().filter(|replica| replica.role() == v1::ReplicaRole::Voter);
-    voters.clone().filter(is_live).count() * 2 > voters.count()
+    voters.clone().filter(is_live).count() * 2 > voters.count() && info.unread_source().is_none()
 }
 
 /// Whether the shard has gone on from its backups after this replica's time.
