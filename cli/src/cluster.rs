@@ -1,9 +1,9 @@
 //! Access to a running cluster for the operator's commands.
 
-use crate::client::{ClientTls, Connection, Uri};
+use crate::client::{ClientCertificate, ClientTls, Connection, Endpoint, Uri};
 use anyhow::Context;
 use holdfast_backup::StoreConfig;
-use holdfast_platform::mtls::{Mtls, MtlsConfig, Role, grpc};
+use holdfast_platform::mtls::{Mode, Mtls, MtlsConfig, Role, grpc};
 use holdfast_platform::text_file;
 use holdfast_proto::sentinel_client::SentinelClient;
 use holdfast_proto::{internal, v1};
@@ -87,6 +87,8 @@ pub struct ClusterArgs {
         hide_short_help = true
     )]
     pub via: Vec<String>,
+    #[command(flatten)]
+    pub certificate: ClientCertificate,
 }
 
 impl ClusterArgs {
@@ -110,10 +112,9 @@ impl ClusterArgs {
     /// A connection to the first proxy that answers, as the cluster's own user: it does not depend on passwords, which
     /// may have been changed.
     pub async fn connect(&self) -> anyhow::Result<Connection> {
-        let file = self.file()?;
         let mut last = anyhow::anyhow!("the cluster file names no URI");
-        for (uri, via) in self.routes(&file) {
-            match open(uri, via, &file).await {
+        for endpoint in self.own_endpoints()? {
+            match open(&endpoint).await {
                 Ok(connection) => return Ok(connection),
                 Err(error) => last = error,
             }
@@ -121,43 +122,60 @@ impl ClusterArgs {
         Err(last)
     }
 
-    /// Each URI, and where to dial in its place.
-    pub(crate) fn routes<'a>(
-        &'a self,
-        file: &'a ClusterFile,
-    ) -> Vec<(&'a String, Option<&'a String>)> {
-        match self.via.is_empty() {
-            true => file.uris.iter().map(|uri| (uri, None)).collect(),
-            false => file.uris.iter().cycle().zip(self.via.iter().map(Some)).collect(),
-        }
-    }
-
     /// The same to each proxy that answers; at least one does.
     pub async fn connect_all(&self) -> anyhow::Result<Vec<Connection>> {
-        let file = self.file()?;
         let mut connections = Vec::new();
         let mut last = anyhow::anyhow!("the cluster file names no URI");
-        for (uri, via) in self.routes(&file) {
-            match open(uri, via, &file).await {
+        for endpoint in self.own_endpoints()? {
+            match open(&endpoint).await {
                 Ok(connection) => connections.push(connection),
                 Err(error) => last = error,
             }
         }
         if connections.is_empty() { Err(last) } else { Ok(connections) }
     }
-}
 
-/// `uri` with the address `via`. The certificate must still have the name in `uri`.
-pub(crate) fn redirect(uri: &Uri, via: &str, tls: Option<&mut ClientTls>) -> anyhow::Result<Uri> {
-    let via = Uri::parse(&format!("rediss://{via}")).context("--via")?;
-    if let Some(tls) = tls {
-        tls.server_name = Some(uri.host.clone());
+    /// The proxies, for the cluster's own user.
+    pub(crate) fn own_endpoints(&self) -> anyhow::Result<Vec<Endpoint>> {
+        let file = self.file()?;
+        let uris = file.uris.iter().map(|uri| as_internal_user(uri, &file));
+        self.endpoints(&uris.collect::<anyhow::Result<Vec<_>>>()?)
     }
-    Ok(Uri { host: via.host, port: via.port, ..uri.clone() })
+
+    /// The proxies at `uris`, or at the addresses of `--via`. Their certificates must still have the names in `uris`.
+    pub(crate) fn endpoints(&self, uris: &[Uri]) -> anyhow::Result<Vec<Endpoint>> {
+        let tls = uris.iter().any(|uri| uri.tls).then(|| self.tls()).transpose()?;
+        if self.via.is_empty() {
+            return Ok(uris.iter().map(|uri| Endpoint::new(uri.clone(), tls.clone())).collect());
+        }
+        let redirect = |(uri, via): (&Uri, &String)| {
+            let via = Uri::parse(&format!("rediss://{via}")).context("--via")?;
+            let mut tls = tls.clone();
+            if let Some(tls) = &mut tls {
+                tls.server_name = Some(uri.host.clone());
+            }
+            Ok(Endpoint::new(Uri { host: via.host, port: via.port, ..uri.clone() }, tls))
+        };
+        uris.iter().cycle().zip(&self.via).map(redirect).collect()
+    }
+
+    /// Proxies that demand client certificates accept the operator's internal one.
+    fn tls(&self) -> anyhow::Result<ClientTls> {
+        let file = self.file()?;
+        let internal =
+            file.internal_tls.filter(|tls| tls.mode != Mode::Off && tls.cert_file.exists());
+        let own = match (&self.certificate, internal) {
+            (ClientCertificate { client_cert: None, client_key: None }, Some(tls)) => {
+                ClientCertificate { client_cert: Some(tls.cert_file), client_key: tls.key_file }
+            }
+            (given, _) => given.clone(),
+        };
+        ClientTls::showing(&own, Some(&file.ca_cert), false)
+    }
 }
 
 /// `uri` for the cluster's own user, whom neither the rules of users nor a plan's limits hold back.
-pub(crate) fn as_internal_user(uri: &str, file: &ClusterFile) -> anyhow::Result<Uri> {
+fn as_internal_user(uri: &str, file: &ClusterFile) -> anyhow::Result<Uri> {
     Ok(Uri {
         user: Some(internal::USER.to_owned()),
         password: Some(internal::token(&decode_hex(&file.secret)?)),
@@ -166,16 +184,13 @@ pub(crate) fn as_internal_user(uri: &str, file: &ClusterFile) -> anyhow::Result<
     })
 }
 
-async fn open(uri: &str, via: Option<&String>, file: &ClusterFile) -> anyhow::Result<Connection> {
+async fn open(endpoint: &Endpoint) -> anyhow::Result<Connection> {
     const TIMEOUT: Duration = Duration::from_secs(5);
-    let mut uri = as_internal_user(uri, file)?;
-    let mut tls = uri.tls.then(|| ClientTls::new(Some(&file.ca_cert), false)).transpose()?;
-    if let Some(via) = via {
-        uri = redirect(&uri, via, tls.as_mut())?;
-    }
-    let opened = tokio::time::timeout(TIMEOUT, Connection::open(&uri, tls.as_ref())).await;
+    let opened = tokio::time::timeout(TIMEOUT, endpoint.open()).await;
     let opened = opened.unwrap_or_else(|_| Err(anyhow::anyhow!("no answer in time")));
-    opened.with_context(|| format!("connect to the proxy {}:{}", uri.host, uri.port))
+    opened.with_context(|| {
+        format!("connect to the proxy {}:{}", endpoint.uri.host, endpoint.uri.port)
+    })
 }
 
 /// The sentinels of a cluster, with the secret that opens them.

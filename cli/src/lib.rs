@@ -84,7 +84,7 @@ pub fn main() {
         },
         Command::Sentinel(args) => daemon::sentinel(args),
         Command::Proxy(args) => daemon::proxy(args),
-        Command::Bench(args) => bench::run(args),
+        Command::Bench(args) => bench::run(args, &cli.cluster.certificate),
         Command::Init(args) => init::run(args),
         Command::Health(args) => health::run(args),
         Command::Completion(args) => {

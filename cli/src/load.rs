@@ -2,8 +2,8 @@
 //! again whole: RESTORE … REPLACE may be repeated.
 
 use crate::claim::{Claim, Lost};
-use crate::client::{CallError, ClientTls, Connection, Uri};
-use crate::cluster::{ClusterArgs, as_internal_user, redirect};
+use crate::client::{CallError, CertificateRefused, ClientTls, Connection, Endpoint, Uri};
+use crate::cluster::ClusterArgs;
 use crate::evictions::Tally;
 use crate::fill::MARK;
 use crate::operator::present_uris;
@@ -13,6 +13,7 @@ use holdfast_platform::clock;
 use holdfast_proto::migration::LOADER_NAME;
 use holdfast_proto::resp::reply::Value;
 use holdfast_proto::slot::Slot;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
@@ -43,8 +44,9 @@ pub(crate) const PASSING: [&[u8]; 3] = [b"CLUSTERDOWN", b"OUTCOMEUNKNOWN", b"TRY
 
 /// A running cluster, as a client reaches it.
 pub(crate) struct Target {
-    uris: Vec<Uri>,
-    tls: Option<ClientTls>,
+    endpoints: Vec<Endpoint>,
+    /// One of them has taken a connection.
+    was_reached: AtomicBool,
     /// Its connections are named [`LOADER_NAME`].
     is_holdfast: bool,
     claim: OnceLock<Claim>,
@@ -55,35 +57,34 @@ impl Target {
     /// As the user `default`: for commands that come from elsewhere.
     pub(crate) async fn of(cluster: &ClusterArgs) -> anyhow::Result<Self> {
         let uris = present_uris(cluster).await?;
-        Self::at(cluster, uris.iter().map(|uri| Uri::parse(uri)).collect::<Result<_, _>>()?)
+        let uris = uris.iter().map(|uri| Uri::parse(uri)).collect::<Result<Vec<_>, _>>()?;
+        Self::at(cluster.endpoints(&uris)?)
     }
 
     /// As the cluster's own user: no setting stops it halfway.
     pub(crate) fn unrestricted(cluster: &ClusterArgs) -> anyhow::Result<Self> {
-        let file = cluster.file()?;
-        let uris = file.uris.iter().map(|uri| as_internal_user(uri, &file));
-        Self::at(cluster, uris.collect::<Result<_, _>>()?)
+        Self::at(cluster.own_endpoints()?)
     }
 
-    fn at(cluster: &ClusterArgs, uris: Vec<Uri>) -> anyhow::Result<Self> {
-        ensure!(!uris.is_empty(), "the cluster file names no proxy");
-        let mut tls = Some(ClientTls::new(Some(&cluster.file()?.ca_cert), false)?);
-        if cluster.via.is_empty() {
-            return Ok(Self::new(uris, tls));
-        }
-        // The proxies share a certificate, so the first one's name does for all.
-        let redirected = cluster.via.iter().map(|via| redirect(&uris[0], via, tls.as_mut()));
-        let uris = redirected.collect::<anyhow::Result<Vec<Uri>>>()?;
-        Ok(Self::new(uris, tls))
+    fn at(endpoints: Vec<Endpoint>) -> anyhow::Result<Self> {
+        ensure!(!endpoints.is_empty(), "the cluster file names no proxy");
+        Ok(Self::new(endpoints))
     }
 
     /// Another server.
     pub(crate) fn one(uri: Uri, tls: Option<ClientTls>) -> Self {
-        Self { is_holdfast: false, ..Self::new(vec![uri], tls) }
+        Self { is_holdfast: false, ..Self::new(vec![Endpoint::new(uri, tls)]) }
     }
 
-    fn new(uris: Vec<Uri>, tls: Option<ClientTls>) -> Self {
-        Self { uris, tls, is_holdfast: true, claim: OnceLock::new(), tally: Mutex::default() }
+    fn new(endpoints: Vec<Endpoint>) -> Self {
+        let was_reached = AtomicBool::new(false);
+        Self {
+            endpoints,
+            was_reached,
+            is_holdfast: true,
+            claim: OnceLock::new(),
+            tally: Mutex::default(),
+        }
     }
 
     /// The keys that this process has loaded.
@@ -103,19 +104,33 @@ impl Target {
         claim.check(self).await
     }
 
-    /// Connects to one of the proxies, to another one with each number.
+    /// Connects to one of the proxies, to another one with each number. [`CertificateRefused`] says that none has ever taken a
+    /// connection and none will. A later refusal may pass, as while certificates are renewed.
     pub(crate) async fn connect(&self, number: usize) -> anyhow::Result<Connection> {
-        let uri = &self.uris[number % self.uris.len()];
-        let connect = async {
-            let mut connection =
-                Connection::open(uri, self.tls.as_ref().filter(|_| uri.tls)).await?;
-            if self.is_holdfast {
-                // A user that may not do this goes without.
-                connection.call(&["CLIENT", "SETNAME", LOADER_NAME]).await?;
+        let count = self.endpoints.len();
+        let mut connected = self.connect_to(&self.endpoints[number % count]).await;
+        for other in 1..count {
+            if connected.as_ref().is_err_and(anyhow::Error::is::<CertificateRefused>) {
+                connected = self.connect_to(&self.endpoints[(number + other) % count]).await;
             }
-            anyhow::Ok(connection)
+        }
+        let was_reached = self.was_reached.fetch_or(connected.is_ok(), Ordering::Relaxed);
+        connected.map_err(|error| if was_reached { anyhow!("{error:#}") } else { error })
+    }
+
+    async fn connect_to(&self, endpoint: &Endpoint) -> anyhow::Result<Connection> {
+        let connect = async {
+            if !self.is_holdfast {
+                return endpoint.open_plainly().await;
+            }
+            let mut connection = endpoint.open().await?;
+            // A user that may not do this goes without.
+            connection.call(&["CLIENT", "SETNAME", LOADER_NAME]).await?;
+            Ok(connection)
         };
-        connect.await.with_context(|| format!("connect to {}:{}", uri.host, uri.port))
+        connect
+            .await
+            .with_context(|| format!("connect to {}:{}", endpoint.uri.host, endpoint.uri.port))
     }
 
     /// The answer to a command that may be executed twice: it is sent again, over a new connection, while the
@@ -178,13 +193,15 @@ impl Target {
                 Ok(Value::Error(text)) if passes(&text) => anyhow!("{}", lossy(&text)),
                 Ok(Value::Error(text)) => bail!("{name}: {}", lossy(&text)),
                 Ok(answer) => return Ok(answer),
-                Err(error) if error.is::<Lost>() => return Err(error),
+                Err(error) if error.is::<Lost>() || error.is::<CertificateRefused>() => {
+                    return Err(error);
+                }
                 Err(error) => error,
             };
             if begun.elapsed() >= OUTAGE_MAX {
                 return Err(passing.context("the cluster does not serve"));
             }
-            if number == self.uris.len() {
+            if number == self.endpoints.len() {
                 eprintln!("holdfast: {passing:#}; trying for {} s", OUTAGE_MAX.as_secs());
             }
             number += 1;

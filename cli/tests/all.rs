@@ -7,6 +7,7 @@ mod clusters;
 mod content;
 mod deadly;
 mod defaults;
+mod guarded_proxies;
 mod holes;
 mod imports;
 mod internal_tls;

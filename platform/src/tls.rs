@@ -1,6 +1,7 @@
 //! TLS for clients and operators: 1.2 and 1.3, session tickets, and certificates that are read again when their
 //! files change.
 
+use crate::mtls::operators::ClientsOrOperators;
 use crate::short_chains::ShortChains;
 use crate::text_file;
 use anyhow::{Context, bail};
@@ -8,6 +9,7 @@ use rustls::crypto::{CipherSuiteCommon, CryptoProvider};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
+use rustls::server::danger::ClientCertVerifier;
 use rustls::{CipherSuite, RootCertStore, ServerConfig, SupportedCipherSuite, Tls12CipherSuite};
 use std::ops::RangeInclusive;
 use std::os::unix::fs::MetadataExt as _;
@@ -27,6 +29,8 @@ pub struct TlsFiles {
     pub cert: PathBuf,
     pub key: PathBuf,
     pub client_ca: Option<PathBuf>,
+    /// The cluster's internal authorities: their operators' certificates count like those of `client_ca`.
+    pub operator_ca: Option<PathBuf>,
 }
 
 /// The present TLS settings; every handshake takes the newest.
@@ -125,7 +129,7 @@ struct Seen {
 impl TlsFiles {
     /// Changes when any of the files does.
     fn stamp(&self) -> Stamp {
-        [Some(&self.cert), Some(&self.key), self.client_ca.as_ref()]
+        [Some(&self.cert), Some(&self.key), self.client_ca.as_ref(), self.operator_ca.as_ref()]
             .into_iter()
             .flatten()
             .map(|path| std::fs::metadata(path).ok())
@@ -143,26 +147,21 @@ impl TlsFiles {
     }
 
     fn load(&self) -> anyhow::Result<ServerConfig> {
-        let provider = provider();
         let chain = certificates(&self.cert)?;
         let reading = || format!("reading the private key {}", self.key.display());
         let key = text_file::read_pem(&self.key).with_context(reading)?;
         let key = PrivateKeyDer::from_pem_slice(&key).with_context(reading)?;
-        let builder = ServerConfig::builder_with_provider(provider.clone())
+        let builder = ServerConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&rustls::version::TLS13, &rustls::version::TLS12])
             .context("choosing TLS versions")?;
         let builder = match &self.client_ca {
             None => builder.with_no_client_auth(),
             Some(path) => {
-                let mut roots = RootCertStore::empty();
-                for certificate in certificates(path)? {
-                    roots
-                        .add(certificate)
-                        .context("reading an authority for client certificates")?;
+                let mut verifier = client_verifier(path)?;
+                if let Some(path) = &self.operator_ca {
+                    let internal = client_verifier(path)?;
+                    verifier = Arc::new(ClientsOrOperators { clients: verifier, internal });
                 }
-                let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), provider)
-                    .build()
-                    .context("building the verifier of client certificates")?;
                 builder.with_client_cert_verifier(Arc::new(ShortChains(verifier)))
             }
         };
@@ -182,6 +181,17 @@ impl TlsFiles {
         config.ignore_client_order = true;
         Ok(config)
     }
+}
+
+/// Accepts the certificates that the authorities in a file have signed.
+fn client_verifier(authorities: &Path) -> anyhow::Result<Arc<dyn ClientCertVerifier>> {
+    let mut roots = RootCertStore::empty();
+    for certificate in certificates(authorities)? {
+        roots.add(certificate).context("reading an authority for client certificates")?;
+    }
+    WebPkiClientVerifier::builder_with_provider(roots.into(), provider())
+        .build()
+        .context("building the verifier of client certificates")
 }
 
 /// The library's algorithms with AES-128 first. It is as strong as the keys of the handshake, has 10 rounds instead of
@@ -251,7 +261,8 @@ mod tests {
 
     fn written(folder: &Path, name: &str, last_year: i32) -> TlsFiles {
         let at = |ending| folder.join(name).with_extension(ending);
-        let files = TlsFiles { cert: at("crt"), key: at("key"), client_ca: None };
+        let files =
+            TlsFiles { cert: at("crt"), key: at("key"), client_ca: None, operator_ca: None };
         write(&files, last_year);
         files
     }

@@ -58,7 +58,8 @@ pub struct Config {
     /// Private key, PEM.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls_key_file: Option<PathBuf>,
-    /// Certificates, PEM. If given, clients must show a certificate signed by one of them, and no session is resumed.
+    /// Certificates, PEM. If given, clients must show a certificate signed by one of them, or an operator's of
+    /// `internal-tls`, and no session is resumed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls_client_ca_file: Option<PathBuf>,
     /// Worker threads. Default (0): half the cores, 1 to 16. More serve more connections at

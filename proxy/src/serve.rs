@@ -9,7 +9,7 @@ use crate::own_address::{self, OwnAddress};
 use crate::siblings::Proof;
 use crate::worker::{self, ToWorker, WorkerStart};
 use anyhow::Context;
-use holdfast_platform::mtls::{Mtls, Role, grpc};
+use holdfast_platform::mtls::{Mode, Mtls, Role, grpc};
 use holdfast_platform::tls::{TlsFiles, TlsSettings};
 use holdfast_platform::{faults, http, memory};
 use holdfast_proto::ids::WorkerId;
@@ -190,10 +190,16 @@ async fn serve(config: Config) -> anyhow::Result<()> {
 
 fn tls_files(config: &Config) -> Option<TlsFiles> {
     config.listen?;
+    let internal = config.internal_tls.as_ref().filter(|tls| tls.mode != Mode::Off);
     Some(TlsFiles {
         cert: config.tls_cert_file.clone()?,
         key: config.tls_key_file.clone()?,
         client_ca: config.tls_client_ca_file.clone(),
+        operator_ca: config
+            .tls_client_ca_file
+            .as_ref()
+            .and(internal)
+            .map(|tls| tls.ca_file.clone()),
     })
 }
 

@@ -2,7 +2,7 @@
 
 use super::args::BenchArgs;
 use super::workload::{Chooser, Workload};
-use crate::client::{ClientStream, ClientTls, Uri, connect};
+use crate::client::{ClientStream, Endpoint};
 use anyhow::{Context, bail};
 use hdrhistogram::Histogram;
 use holdfast_proto::resp::reply::ReplyScanner;
@@ -14,8 +14,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// What all connections share, read-only.
 pub(crate) struct Load {
-    uri: Uri,
-    tls: Option<ClientTls>,
+    endpoint: Endpoint,
     workload: Arc<Workload>,
     connections: usize,
     threads: usize,
@@ -28,12 +27,7 @@ pub(crate) struct Load {
 }
 
 impl Load {
-    pub(crate) fn new(
-        args: &BenchArgs,
-        uri: Uri,
-        tls: Option<ClientTls>,
-        workload: Arc<Workload>,
-    ) -> Self {
+    pub(crate) fn new(args: &BenchArgs, endpoint: Endpoint, workload: Arc<Workload>) -> Self {
         let interval = args
             .rate
             .map(|rate| Duration::from_secs_f64(args.connections as f64 / rate.max(0.001)));
@@ -42,8 +36,7 @@ impl Load {
             all => all.div_ceil(args.connections as u64),
         };
         Self {
-            uri,
-            tls,
+            endpoint,
             workload,
             connections: args.connections,
             threads: args.threads,
@@ -105,9 +98,8 @@ pub(crate) fn run_thread(
         let mine = (0..load.connections).filter(|connection| connection % load.threads == index);
         let mut streams = Vec::new();
         for connection in mine {
-            let stream = connect(&load.uri, load.tls.as_ref()).await;
-            match stream.with_context(|| format!("connect to {}:{}", load.uri.host, load.uri.port))
-            {
+            let (stream, uri) = (load.endpoint.stream().await, &load.endpoint.uri);
+            match stream.with_context(|| format!("connect to {}:{}", uri.host, uri.port)) {
                 Ok(stream) => streams.push((connection, stream)),
                 Err(error) => {
                     barrier.wait();

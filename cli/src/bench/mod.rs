@@ -14,7 +14,7 @@ mod workload;
 
 pub(crate) use args::BenchArgs;
 
-use crate::client::ClientTls;
+use crate::client::{ClientCertificate, ClientTls, Endpoint};
 use anyhow::{Context, bail};
 use connection::{Counters, Load};
 use report::{Cpu, Report};
@@ -24,15 +24,18 @@ use std::thread;
 use std::time::{Duration, Instant};
 use workload::Workload;
 
-pub(crate) fn run(args: &BenchArgs) -> anyhow::Result<()> {
+pub(crate) fn run(args: &BenchArgs, certificate: &ClientCertificate) -> anyhow::Result<()> {
     let uri = args.endpoint()?;
-    let tls =
-        if uri.tls { Some(ClientTls::new(args.cacert.as_deref(), args.insecure)?) } else { None };
+    let tls = if uri.tls {
+        Some(ClientTls::showing(certificate, args.cacert.as_deref(), args.insecure)?)
+    } else {
+        None
+    };
     let workload = Arc::new(Workload::new(args)?);
     if args.connections == 0 || args.threads == 0 || args.pipeline == 0 {
         bail!("--connections, --threads and --pipeline must be at least 1");
     }
-    let load = Arc::new(Load::new(args, uri, tls, workload));
+    let load = Arc::new(Load::new(args, Endpoint::new(uri, tls), workload));
     let cpu = Cpu::of(&args.cpu_of)?;
     let report = drive(args, &load, cpu)?;
     report.print(args.json)?;

@@ -30,13 +30,16 @@ pub struct Connection {
 impl Connection {
     /// Connects, authenticates and selects the URI's database.
     pub async fn open(uri: &Uri, tls: Option<&ClientTls>) -> anyhow::Result<Self> {
-        let stream = connect(uri, tls).await?;
-        Ok(Self {
+        connect(uri, tls).await.map(Self::over)
+    }
+
+    pub(super) fn over(stream: ClientStream) -> Self {
+        Self {
             stream,
             input: BytesMut::new(),
             output: Vec::new(),
             scanner: ReplyScanner::default(),
-        })
+        }
     }
 
     /// Sends one command and waits for its reply.

@@ -2,11 +2,13 @@
 //! commands and the chaos tests.
 
 mod connection;
+mod endpoint;
 mod stream;
 mod tls;
 mod uri;
 
 pub use connection::{CallError, Connection};
+pub(crate) use endpoint::{CertificateRefused, Endpoint};
 pub use stream::{ClientStream, connect};
-pub use tls::ClientTls;
+pub use tls::{ClientCertificate, ClientTls};
 pub use uri::Uri;

@@ -18,9 +18,19 @@ pub enum ClientStream {
 
 /// Connects, authenticates with the URI's credentials and selects its database.
 pub async fn connect(uri: &Uri, tls: Option<&ClientTls>) -> anyhow::Result<ClientStream> {
-    let tcp = TcpStream::connect((uri.host.as_str(), uri.port)).await.context("connect")?;
+    connect_after(&[], uri, tls).await
+}
+
+/// The same with `header` ahead of everything else.
+pub(super) async fn connect_after(
+    header: &[u8],
+    uri: &Uri,
+    tls: Option<&ClientTls>,
+) -> anyhow::Result<ClientStream> {
+    let mut tcp = TcpStream::connect((uri.host.as_str(), uri.port)).await.context("connect")?;
     tcp.set_nodelay(true)?;
     holdfast_platform::tcp::prepare_client(&tcp)?;
+    tcp.write_all(header).await?;
     let mut stream = match tls {
         None => ClientStream::Plain(tcp),
         Some(tls) => {
@@ -40,8 +50,21 @@ pub async fn connect(uri: &Uri, tls: Option<&ClientTls>) -> anyhow::Result<Clien
     Ok(stream)
 }
 
+/// Waits for any answer to a command without effect. It is longer than `PING`, since a proxy that expects the PROXY protocol
+/// waits for 16 bytes.
+pub(super) async fn probe(stream: &mut ClientStream) -> anyhow::Result<()> {
+    exchange(stream, &["SELECT", "0"]).await.map(drop)
+}
+
+async fn call(stream: &mut ClientStream, words: &[&str]) -> anyhow::Result<()> {
+    if let Some(error) = exchange(stream, words).await?.strip_prefix('-') {
+        bail!("{}: {error}", words[0]);
+    }
+    Ok(())
+}
+
 /// Sends one command whose answer is a single line, and returns that line.
-async fn call(stream: &mut ClientStream, words: &[&str]) -> anyhow::Result<String> {
+async fn exchange(stream: &mut ClientStream, words: &[&str]) -> anyhow::Result<String> {
     let words_sent: Vec<_> = words.iter().map(|word| text::bytes(word)).collect();
     let mut request = Vec::new();
     encode::command(&mut request, words_sent.iter().map(AsRef::as_ref));
@@ -51,11 +74,7 @@ async fn call(stream: &mut ClientStream, words: &[&str]) -> anyhow::Result<Strin
     while !line.ends_with(b"\r\n") {
         line.push(stream.read_u8().await?);
     }
-    let line = String::from_utf8_lossy(&line).trim_end().to_owned();
-    if let Some(error) = line.strip_prefix('-') {
-        bail!("{}: {error}", words[0]);
-    }
-    Ok(line)
+    Ok(String::from_utf8_lossy(&line).trim_end().to_owned())
 }
 
 impl ClientStream {

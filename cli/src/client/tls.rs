@@ -1,10 +1,13 @@
 //! TLS on the client's side: what the load generator and the operator's commands connect with.
 
 use anyhow::Context;
+use holdfast_platform::text_file;
+use holdfast_platform::tls::certificates;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio_rustls::TlsConnector;
 
@@ -16,21 +19,72 @@ pub struct ClientTls {
     pub server_name: Option<String>,
 }
 
+/// What is shown to a server that demands a client certificate.
+#[derive(clap::Args, Clone, Debug, Default)]
+pub struct ClientCertificate {
+    /// Certificate chain (PEM) for proxies that demand one. Default, except for `bench`: the operator's of the cluster file.
+    #[arg(
+        long,
+        env = "HOLDFAST_CLIENT_CERT",
+        value_name = "FILE",
+        global = true,
+        hide_short_help = true
+    )]
+    pub client_cert: Option<PathBuf>,
+    /// Its private key (PEM), if that is not in the same file.
+    #[arg(
+        long,
+        env = "HOLDFAST_CLIENT_KEY",
+        value_name = "FILE",
+        global = true,
+        hide_short_help = true
+    )]
+    pub client_key: Option<PathBuf>,
+}
+
+impl ClientCertificate {
+    fn read(
+        &self,
+    ) -> anyhow::Result<Option<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)>> {
+        let Some(cert) = &self.client_cert else {
+            anyhow::ensure!(self.client_key.is_none(), "--client-key needs --client-cert");
+            return Ok(None);
+        };
+        let chain = certificates(cert)?;
+        let key = self.client_key.as_ref().unwrap_or(cert);
+        let context = || format!("read the private key in {} (--client-key)", key.display());
+        let pem = text_file::read_pem(key).with_context(context)?;
+        Ok(Some((chain, PrivateKeyDer::from_pem_slice(&pem).with_context(context)?)))
+    }
+}
+
 impl ClientTls {
     /// Trusts `cacert`, or anything if `danger_accept_any`.
     pub fn new(cacert: Option<&Path>, danger_accept_any: bool) -> anyhow::Result<Self> {
+        Self::showing(&ClientCertificate::default(), cacert, danger_accept_any)
+    }
+
+    /// The same with a certificate of its own.
+    pub fn showing(
+        own: &ClientCertificate,
+        cacert: Option<&Path>,
+        danger_accept_any: bool,
+    ) -> anyhow::Result<Self> {
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let builder = ClientConfig::builder_with_provider(provider.clone())
             .with_safe_default_protocol_versions()
             .context("set up TLS")?;
-        let config = if danger_accept_any {
-            builder
-                .dangerous()
-                .with_custom_certificate_verifier(Arc::new(AcceptAny(provider)))
-                .with_no_client_auth()
+        let builder = if danger_accept_any {
+            builder.dangerous().with_custom_certificate_verifier(Arc::new(AcceptAny(provider)))
         } else {
             let path = cacert.context("TLS needs --cacert FILE (or --insecure)")?;
-            builder.with_root_certificates(roots(path)?).with_no_client_auth()
+            builder.with_root_certificates(roots(path)?)
+        };
+        let config = match own.read()? {
+            Some((chain, key)) => {
+                builder.with_client_auth_cert(chain, key).context("use the client certificate")?
+            }
+            None => builder.with_no_client_auth(),
         };
         Ok(Self { connector: TlsConnector::from(Arc::new(config)), server_name: None })
     }
@@ -42,7 +96,7 @@ impl ClientTls {
 
 fn roots(path: &Path) -> anyhow::Result<RootCertStore> {
     let mut store = RootCertStore::empty();
-    for certificate in holdfast_platform::tls::certificates(path)? {
+    for certificate in certificates(path)? {
         store.add(certificate)?;
     }
     Ok(store)

@@ -2,7 +2,7 @@
 
 use super::primaries::Info;
 use crate::claim::Lost;
-use crate::client::Connection;
+use crate::client::{CertificateRefused, Connection};
 use crate::load::{FENCE, PASSING, RETRY_PAUSE, Target};
 use anyhow::{Context, bail};
 use holdfast_proto::resp::reply::Value;
@@ -78,6 +78,7 @@ impl Caller {
             let mut sent = false;
             let pause = match self.try_all(guard, database, commands, &mut sent).await {
                 Ok(answers) if !answers.iter().any(passes) => return Ok(answers),
+                Err(error) if error.is::<CertificateRefused>() => return Err(error),
                 Err(error) if error.is::<Lost>() || begun.elapsed() >= OUTAGE_MAX => {
                     return Err(error);
                 }

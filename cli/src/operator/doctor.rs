@@ -1,7 +1,7 @@
 //! `holdfast doctor`: what is likely to go wrong, and what to do about it.
 
-use crate::client::{ClientTls, Connection, Uri, connect};
-use crate::cluster::{ClusterArgs, ClusterFile, redirect};
+use crate::client::{Connection, Endpoint};
+use crate::cluster::{ClusterArgs, ClusterFile};
 use crate::fill::MARK;
 use crate::output::say;
 use anyhow::Context;
@@ -58,8 +58,15 @@ pub(super) async fn run(cluster: &ClusterArgs) -> anyhow::Result<()> {
     found.extend(examine_libraries(&status, &topology));
     found.extend(examine_access(&access.client().access().await?, &spec, clock::wall_ms()));
     found.extend(examine_backups(access.backups().await?.backups, &file, clock::wall_ms()));
-    for (uri, via) in cluster.routes(&file) {
-        found.extend(examine_proxy(uri, via, &file).await);
+    match cluster.own_endpoints() {
+        Ok(proxies) => {
+            for proxy in &proxies {
+                found.extend(examine_proxy(proxy).await);
+            }
+        }
+        Err(error) => {
+            found.push(advice(format!("no proxy can be tried: {error:#}"), "see the cluster file"))
+        }
     }
     if report.condition != Condition::Down {
         // Why no proxy takes a connection has been said.
@@ -240,10 +247,9 @@ fn examine_backups(
 }
 
 /// Can clients connect, and for how much longer is the certificate good?
-async fn examine_proxy(uri: &str, via: Option<&String>, file: &ClusterFile) -> Option<Advice> {
-    let shown = uri.rsplit_once('@').map_or(uri, |(_, address)| address);
-    let shown = via.map_or(shown, String::as_str);
-    let days = tokio::time::timeout(ANSWER_TIMEOUT, certificate_days(uri, via, file)).await;
+async fn examine_proxy(proxy: &Endpoint) -> Option<Advice> {
+    let shown = format!("{}:{}", proxy.uri.host, proxy.uri.port);
+    let days = tokio::time::timeout(ANSWER_TIMEOUT, certificate_days(proxy)).await;
     match days {
         Err(_) => Some(advice(format!("proxy {shown} does not answer"), "is it running?")),
         Ok(Err(error)) => {
@@ -314,18 +320,8 @@ async fn find_delayed_key(proxy: &mut Connection) -> Option<()> {
 }
 
 /// `None`: it speaks plain text.
-async fn certificate_days(
-    uri: &str,
-    via: Option<&String>,
-    file: &ClusterFile,
-) -> anyhow::Result<Option<i64>> {
-    // Only the handshake: the password may be another one by now.
-    let mut uri = Uri { user: None, password: None, database: 0, ..Uri::parse(uri)? };
-    let mut settings = uri.tls.then(|| ClientTls::new(Some(&file.ca_cert), false)).transpose()?;
-    if let Some(via) = via {
-        uri = redirect(&uri, via, settings.as_mut())?;
-    }
-    let stream = connect(&uri, settings.as_ref()).await?;
+async fn certificate_days(proxy: &Endpoint) -> anyhow::Result<Option<i64>> {
+    let stream = proxy.stream().await?;
     let Some(certificate) = stream.certificate() else { return Ok(None) };
     let end = tls::end_of(certificate)?;
     Ok(Some((end.as_secs() as i64 - (clock::wall_ms() / 1000) as i64) / 86_400))

@@ -9,6 +9,7 @@ mod config;
 mod credentials;
 pub mod grpc;
 mod keyring;
+pub(crate) mod operators;
 mod state;
 mod stream;
 #[cfg(test)]

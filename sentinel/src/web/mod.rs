@@ -120,7 +120,7 @@ pub(crate) fn start(
         .with_context(|| format!("dashboard: bind {}", dashboard.listen))?;
     listener.set_nonblocking(true)?;
     let files = dashboard.tls_cert_file.clone().zip(dashboard.tls_key_file.clone());
-    let files = files.map(|(cert, key)| TlsFiles { cert, key, client_ca: None });
+    let files = files.map(|(cert, key)| TlsFiles { cert, key, client_ca: None, operator_ca: None });
     let tls = files.as_ref().map(TlsSettings::load).transpose().context("dashboard")?;
     // This one first: it answers also when it is the only one left.
     let (own, others): (Vec<_>, Vec<_>) = config.members.iter().partition(|m| m.id == config.id);
