@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used)] // Helpers of tests are tests.
 
-use crate::clusters::{command, json, options, ports, refused, run};
+use crate::clusters::{command, json, options, ports, refused, run, soon};
 use crate::content::{Redis, call, content, populate, texts};
 use holdfast_chaos_tests::harness::Cluster;
 use holdfast_cli::client::Connection;
@@ -693,4 +693,46 @@ async fn a_redis_cluster_is_followed_through_a_failover() {
     let mut there = texts(&call(&mut target, &["KEYS", "*"]).await);
     there.sort();
     assert_eq!(there, ["{a}list", "{a}other", "{b}count", "{b}kept"]);
+}
+
+async fn keys_outlive_a_source_that_restarts_empty(how: &[&str]) {
+    let (folder, port) = (tempfile::tempdir().unwrap(), ports());
+    let settings = ["--notify-keyspace-events", "EA", "--repl-diskless-sync-delay", "0"];
+    let Some(redis) = Redis::start(folder.path(), port, &settings).await else { return };
+    calls(&mut redis.connect().await, "SET only-here 1").await;
+    let cluster = Cluster::start(&folder.path().join("cluster"), &options(1, 1)).await.unwrap();
+    let (mut target, uri) = (cluster.connect().await.unwrap(), redis.uri.clone());
+    let words = [&[uri.as_str()], how].concat();
+    let mut import = Import::start(&cluster, &words);
+    reach(&cluster, &mut import, 0).await;
+
+    let pid = Pid::from_child(&import.0);
+    kill_process(pid, Signal::STOP).unwrap();
+    drop(redis);
+    let _empty = Redis::start(folder.path(), port, &settings).await.unwrap();
+    kill_process(pid, Signal::CONT).unwrap();
+    soon("the import notices the restart", async || {
+        assert_eq!(texts(&call(&mut target, &["EXISTS", "only-here"]).await), ["1"]);
+        let errors = std::fs::read_to_string(cluster.folder.join("work/errors")).unwrap();
+        errors.contains("has restarted")
+    })
+    .await;
+    drop(import);
+    let error = refused(&cluster.folder, &[&["import"], &words[..]].concat()).await;
+    assert!(error.contains("--without-source"), "{error}");
+
+    // Spares the wait for what that process might have had under way.
+    calls(&mut target, "HSET holdfast:import heard_ms 1").await;
+    json(&cluster.folder, &["import", "finish", "--without-source"]).await;
+    assert_eq!(texts(&call(&mut target, &["KEYS", "*"]).await), ["only-here"]);
+}
+
+#[tokio::test]
+async fn a_source_that_restarts_empty_does_not_empty_the_cluster() {
+    keys_outlive_a_source_that_restarts_empty(&[]).await;
+}
+
+#[tokio::test]
+async fn a_scanned_source_that_restarts_empty_does_not_empty_the_cluster() {
+    keys_outlive_a_source_that_restarts_empty(&["--scan"]).await;
 }

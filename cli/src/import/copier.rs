@@ -4,8 +4,10 @@
 
 use super::caller::Caller;
 use super::events::Events;
+use super::lineage::Server;
 use super::live::SAVE_EVERY;
 use super::marks::is_own;
+use super::primaries::Info;
 use super::primaries::Source;
 use super::scan::{Scan, for_each};
 use super::state::{Phase, State, Wish};
@@ -77,6 +79,7 @@ impl Copier {
     }
 
     async fn copy_all(&mut self) -> anyhow::Result<()> {
+        self.check_source().await?;
         self.state.phase = Phase::Filling;
         self.state.renew(&mut self.here).await?;
         self.events = Some(Events::subscribe(self.source.connect().await?).await?);
@@ -97,9 +100,22 @@ impl Copier {
         Ok(())
     }
 
+    /// Events tell no place in the source's history, so any restart may have lost data.
+    async fn check_source(&mut self) -> anyhow::Result<()> {
+        let info = Info::new(&self.there.call(0, &["INFO"]).await?);
+        let server = Server::new(self.source.name(), &info);
+        self.state.lineage().check(&server, &info)?;
+        self.state.server = server;
+        Ok(())
+    }
+
     async fn copy(&mut self, database: u32, keys: &[Vec<u8>]) -> anyhow::Result<()> {
         for keys in keys.chunks(KEYS_AT_ONCE) {
             let answers = self.there.call_all(database, &for_each(keys, &["DUMP", "PTTL"])).await?;
+            // The connection may have been made again, to a source that has restarted without these keys.
+            if answers.contains(&Value::Null) {
+                self.check_source().await?;
+            }
             let (mut commands, mut long) = (Vec::new(), Vec::new());
             for (key, found) in keys.iter().zip(answers.chunks(2)) {
                 match found {

@@ -2,6 +2,7 @@
 
 use super::caller::Caller;
 use super::copier::{Copier, INEXACT};
+use super::lineage::Server;
 use super::live::{Live, Plan};
 use super::marks::StreamId;
 use super::primaries::{self, SLOTS_MOVE, Source};
@@ -166,7 +167,7 @@ async fn check(source: &Source, state: Option<&State>, by_scan: bool) -> anyhow:
         state.source
     );
     ensure!(state.slots == slots(source), SLOTS_MOVE);
-    Ok(())
+    state.lineage().check(&Server::new(source.name(), &info), &info)
 }
 
 fn slots(source: &Source) -> String {

@@ -9,6 +9,7 @@ mod file;
 mod finish;
 mod follow;
 mod journal;
+mod lineage;
 mod live;
 mod marks;
 mod metrics;

@@ -1,11 +1,14 @@
 //! The link to the source, as one of its replicas.
 
-use super::primaries::{Refusal, Source};
+use super::lineage::{Lineage, Server};
+use super::primaries::{Info, Refusal, Source};
 use super::spool::Spool;
 use super::transfer::Transfer;
 use crate::client::{ClientStream, connect};
 use anyhow::{Context, bail};
+use bytes::BytesMut;
 use holdfast_proto::resp::encode;
+use holdfast_proto::resp::reply::{Value, decode};
 use std::fs::File;
 use std::io::Write as _;
 use std::path::PathBuf;
@@ -41,9 +44,9 @@ pub(super) struct Known {
 #[derive(Debug)]
 pub(super) enum News {
     /// Everything up to `known` is in the file; what follows comes into the spool under this epoch.
-    Snapshot { file: TempPath, known: Known, epoch: u64 },
+    Snapshot { file: TempPath, known: Known, epoch: u64, server: Server },
     /// The stream goes on where it was, perhaps in the history of another server.
-    Continued { history: String },
+    Continued { history: String, server: Server },
     /// For people: the link is made again.
     Trouble(String),
     /// The source will not have us.
@@ -111,6 +114,8 @@ pub(super) struct Link {
     pub(super) known: Option<Known>,
     /// Up to where in that history an earlier process has executed some of it.
     pub(super) marked: u64,
+    /// Unlike `known` it outlasts a snapshot that does not arrive.
+    pub(super) lineage: Lineage,
 }
 
 impl Link {
@@ -139,9 +144,22 @@ impl Link {
 
     /// One connection, until it breaks. `pause`: before the next one.
     async fn session(&mut self, pause: &mut Duration) -> anyhow::Result<()> {
-        let stream = connect(&self.source.primary().await?, self.source.tls.as_ref()).await?;
+        let primary = self.source.primary().await?;
+        let stream = connect(&primary, self.source.tls.as_ref()).await?;
         let (reader, mut writer) = tokio::io::split(stream);
         let mut reader = Reader { stream: reader, buffer: Vec::new(), heard: Instant::now() };
+        // On this connection, so that it is of the process that answers PSYNC.
+        send(&mut writer, &["INFO"]).await?;
+        let info = match reader.reply().await? {
+            Value::Error(text) => bail!("INFO: {}", String::from_utf8_lossy(&text)),
+            text => Info::new(&text),
+        };
+        let server = Server::new(format!("{}:{}", primary.host, primary.port), &info);
+        self.lineage.offset = self.shared.received.load(Ordering::Relaxed).max(self.marked);
+        // Not a refusal: what has been received is still applied, and a replica with the data may yet be promoted.
+        self.lineage
+            .check(&server, &info)
+            .inspect_err(|_| *pause = (*pause * 2).min(RETRY_AFTER_MAX))?;
         for words in [
             &["REPLCONF", "listening-port", "0"][..],
             &["REPLCONF", "capa", "eof", "capa", "psync2"],
@@ -163,7 +181,7 @@ impl Link {
                 let known = Known { history: (*history).to_owned(), offset: offset.parse()? };
                 // Each costs the source a fork, also one that finds no room here.
                 *pause = (*pause * 2).min(RETRY_AFTER_MAX);
-                self.fetch_snapshot(&mut reader, &mut writer, known).await?;
+                self.fetch_snapshot(&mut reader, &mut writer, known, server).await?;
             }
             ["+CONTINUE", rest @ ..] => {
                 let known = self.known.as_mut().context("the source continues what never began")?;
@@ -177,7 +195,8 @@ impl Link {
                     (*history).clone_into(&mut known.history);
                 }
                 let history = known.history.clone();
-                self.news.send(News::Continued { history }).await?;
+                (self.lineage.server, self.lineage.history) = (server.clone(), history.clone());
+                self.news.send(News::Continued { history, server }).await?;
             }
             _ if is_passing(&answer) => bail!("{answer}"),
             _ => {
@@ -198,6 +217,7 @@ impl Link {
         reader: &mut Reader,
         writer: &mut WriteHalf<ClientStream>,
         known: Known,
+        server: Server,
     ) -> anyhow::Result<()> {
         // What was known is of another history, or too old.
         (self.known, self.marked) = (None, 0);
@@ -229,8 +249,9 @@ impl Link {
         self.shared.done.store(known.offset, Ordering::Relaxed);
         self.shared.received.store(known.offset, Ordering::Relaxed);
         self.known = Some(known.clone());
+        (self.lineage.server, self.lineage.history) = (server.clone(), known.history.clone());
         // Before anything else can fail: the next session goes on behind this snapshot.
-        self.news.send(News::Snapshot { file: path, known, epoch }).await?;
+        self.news.send(News::Snapshot { file: path, known, epoch, server }).await?;
         self.received(&rest)
     }
 
@@ -297,6 +318,17 @@ impl Reader {
         Ok(std::mem::take(&mut self.buffer))
     }
 
+    async fn reply(&mut self) -> anyhow::Result<Value> {
+        loop {
+            let mut rest = BytesMut::from(&self.buffer[..]);
+            if let Some(reply) = decode(&mut rest)? {
+                self.buffer = rest.to_vec();
+                return Ok(reply);
+            }
+            self.fill().await?;
+        }
+    }
+
     /// The next line that is not empty: empty ones are signs of life.
     async fn line(&mut self) -> anyhow::Result<Vec<u8>> {
         loop {
@@ -349,12 +381,16 @@ mod tests {
             news,
             known: None,
             marked: 0,
+            lineage: Lineage::default(),
         };
         tokio::spawn(link.run());
         let mut asked_for_info = listener.accept().await.unwrap().0;
         asked_for_info.write_all(b"$0\r\n\r\n").await.unwrap();
         let mut server = listener.accept().await.unwrap().0;
-        server.write_all(b"+\r\n+\r\n+\r\n+FULLRESYNC a 7\r\n$3\r\nrdb*1\r\n").await.unwrap();
+        server
+            .write_all(b"$0\r\n\r\n+\r\n+\r\n+\r\n+FULLRESYNC a 7\r\n$3\r\nrdb*1\r\n")
+            .await
+            .unwrap();
         let first = heard.recv().await.unwrap();
         assert_matches!(first, News::Snapshot { .. }, "{first:?}");
         assert_matches!(heard.recv().await, Some(News::Trouble(_)));

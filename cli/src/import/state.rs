@@ -1,6 +1,7 @@
 //! What an import keeps in the cluster that it fills: whose it is, how far it is, and what others want of it.
 
 use super::caller::{Caller, OUTAGE_MAX};
+use super::lineage::{Lineage, Server};
 use super::marks::{OWN, StreamId};
 use super::queues::Place;
 use super::source::Known;
@@ -58,6 +59,8 @@ pub(super) struct State {
     pub(super) synced: bool,
     /// Host and port.
     pub(super) source: String,
+    /// That one or its successor, once something has come from it.
+    pub(super) server: Server,
     pub(super) phase: Phase,
     /// The source's history, and the place up to which everything is done. Empty: there is no such place.
     pub(super) history: String,
@@ -79,6 +82,14 @@ impl State {
     pub(super) fn known(&self) -> Option<Known> {
         let goes_on = self.phase == Phase::Following && !self.history.is_empty();
         goes_on.then(|| Known { history: self.history.clone(), offset: self.place.offset })
+    }
+
+    pub(super) fn lineage(&self) -> Lineage {
+        Lineage {
+            server: self.server.clone(),
+            history: self.history.clone(),
+            offset: self.place.offset,
+        }
     }
 
     /// Of all streams; none if there is no import.
@@ -113,6 +124,10 @@ impl State {
             field_expiry: text("field_expiry") == "true",
             synced: text("synced") == "true",
             source: text("source"),
+            server: Server {
+                address: fields.get("server").cloned().unwrap_or_else(|| text("source")),
+                run_id: text("run_id"),
+            },
             phase: known.context("the state of the import is not understood")?.0,
             history: text("history"),
             place: Place { offset: number("offset"), database: number("database") as u32 },
@@ -131,7 +146,7 @@ impl State {
         Ok(Some(state))
     }
 
-    fn fields(&self) -> [(&'static str, String); 17] {
+    fn fields(&self) -> [(&'static str, String); 19] {
         [
             ("stream", self.stream.0.to_string()),
             ("slots", self.slots.clone()),
@@ -140,6 +155,8 @@ impl State {
             ("field_expiry", self.field_expiry.to_string()),
             ("synced", self.synced.to_string()),
             ("source", self.source.clone()),
+            ("server", self.server.address.clone()),
+            ("run_id", self.server.run_id.clone()),
             ("phase", self.phase.name().to_owned()),
             ("history", self.history.clone()),
             ("offset", self.place.offset.to_string()),
@@ -320,6 +337,7 @@ mod tests {
             libraries: Some("a,b".to_owned()),
             field_expiry: true,
             source: "db:6379".to_owned(),
+            server: Server { address: "next:6379".to_owned(), run_id: "9f".to_owned() },
             phase: Phase::Following,
             history: "0a".to_owned(),
             place: Place { offset: 5, database: 3 },

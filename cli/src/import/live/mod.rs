@@ -99,6 +99,7 @@ impl Live {
             news: sender,
             known,
             marked: executed.values().copied().max().unwrap_or(0),
+            lineage: state.lineage(),
         };
         let idle = (0..SENDERS)
             .map(|number| Sender::new(Arc::clone(&plan.target), number, state.stream))
@@ -256,17 +257,17 @@ impl Live {
                 self.state.note = format!("the link to the source is made again: {text}");
                 self.bar.suspend(|| eprintln!("holdfast: {}", self.state.note));
             }
-            News::Continued { history } => {
-                self.state.history = history;
+            News::Continued { history, server } => {
+                (self.state.history, self.state.server) = (history, server);
                 self.state.note.clear();
             }
             News::Refused(reason) => bail!("the source: {reason}"),
-            News::Snapshot { file, known, epoch } => {
+            News::Snapshot { file, known, epoch, server } => {
                 // What is under way belongs to the state before.
                 while let Some(done) = self.busy.join_next().await {
                     self.take_done(done?)?;
                 }
-                self.epoch = epoch;
+                (self.epoch, self.state.server) = (epoch, server);
                 (self.state.history, self.alone) = (known.history, None);
                 self.fill(&file, Place { offset: known.offset, database: 0 }).await?;
             }
