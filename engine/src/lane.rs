@@ -172,9 +172,9 @@ pub(crate) enum Admission {
 pub(crate) struct Lanes {
     /// One list per slot, ordered by worker; empty until the first lane is made.
     slots: Vec<Vec<Lane>>,
-    /// Workers that may not come back.
+    /// The [numbers](WorkerId::number) of workers that may not come back.
     retired: Ranges,
-    /// The highest id that has had a lane.
+    /// The highest number that has had a lane.
     last_worker: u64,
     count: usize,
     kept: KeptBytes,
@@ -286,7 +286,7 @@ impl Lanes {
         self.lane(slot, worker).map(|lane| lane.next)
     }
 
-    /// Drops every lane of these workers and refuses them from now on.
+    /// Drops every lane of the workers with these numbers and refuses them from now on.
     pub(crate) fn retire(&mut self, workers: RangeInclusive<WorkerId>) {
         self.retired.insert(workers.start().0, workers.end().0);
         self.drop_lanes(&workers);
@@ -294,7 +294,7 @@ impl Lanes {
 
     /// The same for all that have lanes, in one pass: there may be hundreds, with a lane in each slot.
     pub(crate) fn retire_all(&mut self) {
-        for worker in self.workers() {
+        for worker in self.workers().into_iter().map(WorkerId::number) {
             self.retired.insert(worker.0, worker.0);
         }
         self.drop_lanes(&(WorkerId(0)..=WorkerId(u64::MAX)));
@@ -302,16 +302,15 @@ impl Lanes {
 
     fn drop_lanes(&mut self, workers: &RangeInclusive<WorkerId>) {
         for (slot, lanes) in self.slots.iter_mut().enumerate() {
-            let from = lanes.partition_point(|lane| lane.worker < *workers.start());
-            let to = lanes.partition_point(|lane| lane.worker <= *workers.end());
-            if from >= to {
+            let goes = |lane: &Lane| workers.contains(&lane.worker.number());
+            if !lanes.iter().any(goes) {
                 continue;
             }
             if let Some(recorder) = &mut self.recorder {
                 let slot = Slot::new(slot as u16).expect("there are as many lists as slots");
                 recorder.preserve(slot, lanes);
             }
-            for lane in lanes.drain(from..to) {
+            for lane in lanes.extract_if(.., |lane| goes(lane)) {
                 self.count -= 1;
                 self.kept -= lane.kept_memory();
             }
@@ -347,14 +346,14 @@ impl Lanes {
 
     /// Takes a lane that has come with its slot.
     pub(crate) fn move_in(&mut self, slot: Slot, lane: Lane) {
-        if !self.retired.contains(lane.worker.0) {
+        if !self.is_retired(lane.worker) {
             self.preserve(slot);
             self.restore(slot, lane);
         }
     }
 
     pub(crate) fn is_retired(&self, worker: WorkerId) -> bool {
-        self.retired.contains(worker.0)
+        self.retired.contains(worker.number().0)
     }
 
     /// Drops the lanes of a slot that has left.
@@ -369,7 +368,7 @@ impl Lanes {
     /// Puts back a lane from a checkpoint.
     pub(crate) fn restore(&mut self, slot: Slot, lane: Lane) {
         let kept = lane.kept_memory();
-        self.last_worker = self.last_worker.max(lane.worker.0);
+        self.last_worker = self.last_worker.max(lane.worker.number().0);
         let lanes = self.slot_mut(slot);
         if let Err(at) = lanes.binary_search_by_key(&lane.worker, |lane| lane.worker) {
             lanes.reserve_exact(1);
@@ -429,7 +428,7 @@ impl Lanes {
     /// Makes a lane that begins; `false` if there is none and none may begin.
     fn exists_or_new(&mut self, slot: Slot, worker: WorkerId, seq: u64) -> bool {
         if self.lane(slot, worker).is_none() {
-            if seq != 1 || self.retired.contains(worker.0) {
+            if seq != 1 || self.is_retired(worker) {
                 return false;
             }
             let lane = Lane { worker, next: 1, replies: Replies::new(), blocked: Vec::new() };
@@ -511,6 +510,21 @@ mod tests {
             assert_eq!(lanes.admit(Slot::default(), WorkerId(worker), 1, 1), Admission::Execute);
         }
         assert_eq!(lanes.last_worker(), 9);
+    }
+
+    #[test]
+    fn workers_with_one_number_have_lanes_of_their_own_and_are_retired_together() {
+        let (mut lanes, slot) = (Lanes::default(), Slot::default());
+        let [first, second, other] =
+            [(7, 1), (7, 2), (8, 0)].map(|(id, random)| WorkerId(id).with_nonce(random));
+        for worker in [first, second, other] {
+            assert_eq!(lanes.admit(slot, worker, 1, 1), Admission::Execute);
+            lanes.keep(slot, worker, Kept::from_bytes(b"+OK\r\n"));
+        }
+        assert_eq!(lanes.last_worker(), 8);
+        lanes.retire(WorkerId(1)..=WorkerId(7));
+        assert_eq!(lanes.workers(), [other].into());
+        assert_eq!(lanes.admit(slot, second, 1, 1), Admission::SessionExpired);
     }
 
     #[test]

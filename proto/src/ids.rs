@@ -55,8 +55,8 @@ id!(
     "r"
 );
 id!(
-    /// One proxy worker (a thread of a proxy process). Given by the sentinel group at start, never
-    /// reused; 0 is the shard itself (commands that the primary puts into the log on its own).
+    /// One proxy worker (a thread of a proxy process). Its [number](WorkerId::number) is given by the
+    /// sentinel group at start; 0 is the shard itself (commands that the primary puts into the log on its own).
     WorkerId,
     u64,
     "w"
@@ -88,6 +88,24 @@ impl ShardId {
 impl WorkerId {
     /// The author of commands that a primary proposes by itself (expiry, unblocking, retirement).
     pub const SHARD: Self = Self(0);
+    /// The behaviour level from which on shards retire a number whatever its nonce is.
+    pub const NONCE_LEVEL: u32 = 34;
+    /// The sentinels' numbers stay within these bits.
+    const NUMBER_BITS: u32 = 40;
+
+    /// The same number under a nonce made of `random`, which is never 0.
+    ///
+    /// Sentinels restored from old data directories can give a number again. Under the bare number its second holder would find
+    /// the lanes of the first, and be given cached replies instead of having its writes executed.
+    pub const fn with_nonce(self, random: u64) -> Self {
+        let nonce = 1 + random % (u64::MAX >> Self::NUMBER_BITS);
+        Self(self.number().0 | nonce << Self::NUMBER_BITS)
+    }
+
+    /// Without its nonce: what the sentinels give and retire.
+    pub const fn number(self) -> Self {
+        Self(self.0 & ((1 << Self::NUMBER_BITS) - 1))
+    }
 }
 
 /// Protocol buffers know only integers: this gives the ids in a message their types.

@@ -263,7 +263,11 @@ fn start_workers(
         other_workers.remove(index);
         let start = WorkerStart {
             index,
-            core: CoreConfig { worker_index: index as u32, seed: id, ..core.clone() },
+            core: CoreConfig {
+                worker_index: index as u32,
+                seed: holdfast_platform::random::number(),
+                ..core.clone()
+            },
             id: WorkerId(id),
             topology: topology.clone(),
             tls_listener: tls_listeners.next(),

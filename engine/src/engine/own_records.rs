@@ -91,8 +91,8 @@ impl Engine {
             return;
         }
         // Who waits has a lane.
-        for worker in self.lanes.workers().range(workers.clone()) {
-            self.end_waits_of(*worker, out);
+        for worker in self.lanes.workers().into_iter().filter(|it| workers.contains(&it.number())) {
+            self.end_waits_of(worker, out);
         }
         self.lanes.retire(workers);
     }

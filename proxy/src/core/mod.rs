@@ -120,7 +120,7 @@ pub struct CoreConfig {
     /// Requests of one shard hold at most about this many bytes; beyond it, clients that want to
     /// send to the shard are not read from.
     pub held_bytes_max: usize,
-    /// Seed of what little randomness there is (RANDOMKEY's choice of a shard).
+    /// Seed of what little randomness there is (RANDOMKEY's choice of a shard, the nonces of sessions). No two processes have the same.
     pub seed: u64,
     pub process_id: u32,
     /// The same for all workers of a proxy.
@@ -226,6 +226,11 @@ pub struct WorkerCore {
     actions: Vec<Action>,
 }
 
+/// What a session that the sentinels have given this number is called by the shards.
+fn session_id(number: WorkerId, topology: &v1::Topology, rng: &mut Rng) -> WorkerId {
+    if topology.level >= WorkerId::NONCE_LEVEL { number.with_nonce(rng.draw()) } else { number }
+}
+
 impl WorkerCore {
     pub fn new(
         config: CoreConfig,
@@ -240,13 +245,14 @@ impl WorkerCore {
             held_bytes_max: config.held_bytes_max,
             latest_moment: config.latest_moment.clone(),
         };
+        let mut rng = Rng::new(config.seed);
         let mut core = Self {
             now_us: 0,
             unix_us: 0,
             started_us: 0,
             topology: Arc::default(),
             clients: Clients::new(),
-            upstream: Upstream::new(upstream, worker),
+            upstream: Upstream::new(upstream, session_id(worker, &topology, &mut rng)),
             next_client: 0,
             settings: ClusterSettings::default(),
             refused: Vec::new(),
@@ -271,7 +277,7 @@ impl WorkerCore {
             workers_asks: Slab::new(),
             proposals: Slab::new(),
             sleepers: Sleepers::default(),
-            rng: Rng::new(config.seed),
+            rng,
             stats: Stats::default(),
             others_stats: Stats::default(),
             usage: Usage::default(),
@@ -296,7 +302,8 @@ impl WorkerCore {
     pub fn topology(&mut self, topology: Arc<v1::Topology>, now: Now) {
         self.set_now(now);
         let former = self.settings.colocation_rules.clone();
-        let own = self.topology.proxies.iter().find(|it| it.workers.contains(&self.worker().0));
+        let own =
+            self.topology.proxies.iter().find(|it| it.workers.contains(&self.worker().number().0));
         if own.is_some_and(|own| topology.proxies.iter().all(|proxy| proxy.id != own.id)) {
             // Nobody tells a retired proxy of CLIENT UNPAUSE.
             self.unpause();
@@ -318,7 +325,7 @@ impl WorkerCore {
     /// The new worker id that [`Action::RenewSession`] asked for.
     pub fn new_session(&mut self, worker: WorkerId, now: Now) {
         self.set_now(now);
-        self.upstream.new_session(worker);
+        self.upstream.new_session(session_id(worker, &self.topology, &mut self.rng));
     }
 
     /// A pause of clients ends at the next tick.

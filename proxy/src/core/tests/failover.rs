@@ -530,6 +530,22 @@ fn a_slow_command_on_a_live_primary_has_no_deadline() {
 }
 
 #[test]
+fn a_worker_id_that_is_given_again_does_not_lead_to_the_former_lanes() {
+    let mut world = World::with(v1::Topology { level: WorkerId::NONCE_LEVEL, ..topology(1, "") });
+    let client = world.client();
+    world.send(client, "INCR a");
+    let first = world.received_one(0).header();
+    world.answer(0, first.tag, AnswerStatus::SessionExpired, b"");
+    assert!(world.take_actions().contains(&RENEW));
+    world.core.new_session(WorkerId(9), world.now());
+    world.pass(600, &[0]);
+    world.connect(0);
+    let second = world.received_one(0).header();
+    assert_eq!((second.seq, second.worker.number()), (1, first.worker.number()));
+    assert_ne!(second.worker, first.worker);
+}
+
+#[test]
 fn an_expired_session_is_renewed() {
     let mut world = World::new(1);
     let client = world.client();

@@ -46,7 +46,7 @@ impl Upstream {
         if matches!(self.session, Session::Active) {
             tracing::warn!(worker = %self.lanes.worker, "session expired, a new one is needed");
             self.session = Session::Renewing;
-            self.actions.push(Action::RenewSession { expired: self.lanes.worker });
+            self.actions.push(Action::RenewSession { expired: self.lanes.worker.number() });
         }
     }
 

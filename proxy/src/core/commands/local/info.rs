@@ -450,7 +450,7 @@ impl WorkerCore {
 
     /// What only a Holdfast proxy can tell.
     fn info_proxy(&self, stats: &Stats) -> String {
-        let worker = self.worker().0;
+        let worker = self.worker().number().0;
         lines(&[
             ("worker", worker.to_string()),
             ("requests_unanswered", stats.requests_unanswered.to_string()),
