@@ -449,6 +449,15 @@ async fn evictions_are_noticed_although_a_restart_has_reset_their_count() {
 
 #[tokio::test]
 async fn a_command_that_found_no_room_is_not_skipped_when_the_import_is_repeated() {
+    repeat_after_a_failed_command(false).await;
+}
+
+#[tokio::test]
+async fn a_command_that_failed_is_not_skipped_by_an_import_that_was_killed_before_it_heard() {
+    repeat_after_a_failed_command(true).await;
+}
+
+async fn repeat_after_a_failed_command(unheard: bool) {
     let folder = tempfile::tempdir().unwrap();
     let Some(redis) = Redis::start(folder.path(), ports(), &[]).await else { return };
     let mut source = redis.connect().await;
@@ -458,11 +467,19 @@ async fn a_command_that_found_no_room_is_not_skipped_when_the_import_is_repeated
     calls(&mut target, "CONFIG SET maxmemory 20mb").await;
     let mut import = Import::start(&cluster, &[&redis.uri]);
     catch_up(&cluster, &mut import, &mut source).await;
+    let before = end_of(&mut source).await;
     let bits: String = (1..=30).map(|n| format!("SETBIT bits {} 1; ", n * 32_000_000)).collect();
     calls(&mut source, &format!("MULTI; {bits}EXEC")).await;
     assert!(!import.0.wait().unwrap().success());
 
     calls(&mut target, "CONFIG SET maxmemory 900mb").await;
+    if unheard {
+        calls(
+            &mut target,
+            &format!("HSET holdfast:import phase following offset {before} heard_ms 1"),
+        )
+        .await;
+    }
     let mut import = Import::start(&cluster, &[&redis.uri]);
     catch_up(&cluster, &mut import, &mut source).await;
     assert_eq!(texts(&call(&mut target, &["BITCOUNT", "bits"]).await), ["30"]);

@@ -27,6 +27,7 @@ mod waiters;
 /// Proxy workers and their engine under test.
 struct Client {
     engine: Engine,
+    level: u16,
     time_ms: u64,
     grow_to: u64,
     worker: u64,
@@ -40,6 +41,7 @@ type Answer = (u64, AnswerStatus, String);
 impl Client {
     fn new() -> Self {
         Self {
+            level: crate::LEVEL,
             grow_to: u64::MAX,
             engine: Engine::new(EngineConfig::default()),
             time_ms: 1_000_000,
@@ -69,7 +71,7 @@ impl Client {
         self.out.clear();
         self.time_ms += 1;
         let batch = BatchHeader {
-            level: crate::LEVEL,
+            level: self.level,
             count: 1,
             time_ms: self.time_ms,
             seed: self.time_ms,
@@ -344,6 +346,20 @@ fn a_transaction_of_an_import_is_executed_only_at_its_mark() {
         client.run(&format!("DEL {key}"));
         assert_eq!(client.exec(&[], &commands)[0].2 == "*-1\r\n", count == 1);
         assert_eq!(client.run("GET n"), format!("$1\r\n{count}\r\n"));
+    }
+}
+
+#[test]
+fn a_transaction_of_an_import_ends_at_a_write_that_fails() {
+    for (level, key, mark) in
+        [(33, "holdfast:import:1", "9"), (34, "holdfast:import:1", "x"), (34, "k", "9")]
+    {
+        let mut client = Client { level, ..Client::new() };
+        client.run(&format!("SET {key} 5"));
+        let (first, last) = (format!("SET {key} x IFEQ 5"), format!("SET {key} 9"));
+        let answers = client.exec(&[], &[&first, "INCR n", "LPUSH n a", &last]);
+        assert!(answers[0].2.starts_with("*4\r\n+OK\r\n:1\r\n-WRONGTYPE"), "{answers:?}");
+        assert_eq!(client.run(&format!("GET {key}")), format!("$1\r\n{mark}\r\n"));
     }
 }
 

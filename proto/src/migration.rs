@@ -20,7 +20,8 @@ pub const RESTORE_MARK: &str = "holdfast:restoring";
 /// Likewise for the import from a running server.
 ///
 /// Keys that begin so say how far each slot is. A transaction whose first command is `SET key value IFEQ
-/// value` of such a key fails as after a `WATCH` unless that holds: so none is executed twice, however late it comes.
+/// value` of such a key fails as after a `WATCH` unless that holds: so none is executed twice, however late it comes. From behaviour
+/// level 34 on it ends at its first write that fails, so its last command can record that none has.
 pub const IMPORT_MARK: &str = "holdfast:import";
 /// That is a hash, which may stay for a while with this field and value.
 pub const IMPORT_FINISHED: (&str, &str) = ("phase", "finished");

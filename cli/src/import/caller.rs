@@ -131,6 +131,16 @@ impl Caller {
         Ok(())
     }
 
+    /// It may be gone already.
+    pub(super) async fn delete_library(&mut self, name: &[u8]) -> anyhow::Result<()> {
+        match self.write_all(0, &[[b"FUNCTION", &b"DELETE"[..], name]]).await?.pop() {
+            Some(Value::Error(text)) if !text.starts_with(b"ERR Library not found") => {
+                bail!("FUNCTION DELETE: {}", String::from_utf8_lossy(&text))
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// The databases in use, each with its number of keys.
     pub(super) async fn keyspace(&mut self) -> anyhow::Result<Vec<(u32, u64)>> {
         let info = Info::new(&self.call(0, &["INFO", "keyspace"]).await?);

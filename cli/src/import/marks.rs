@@ -29,6 +29,9 @@ static TAGS: LazyLock<Vec<u32>> = LazyLock::new(|| {
 /// How keys of the import itself begin.
 pub(super) const OWN: &str = holdfast_proto::migration::IMPORT_MARK;
 
+/// What a mark says from the first command of a transaction to the last. It stays if one in between fails, also if nobody hears of that.
+pub(super) const FAILED: &str = "failed";
+
 /// Whether a key is the import's own.
 pub(crate) fn is_own(key: &[u8]) -> bool {
     key.starts_with(OWN.as_bytes())
@@ -68,19 +71,22 @@ fn slots() -> impl Iterator<Item = Slot> {
     (0..SLOT_COUNT).filter_map(Slot::new)
 }
 
-/// All marks that the cluster has.
-pub(super) async fn read(caller: &mut Caller, stream: StreamId) -> anyhow::Result<Marks> {
+/// All marks that the cluster has. `None`: one says [`FAILED`].
+pub(super) async fn read(caller: &mut Caller, stream: StreamId) -> anyhow::Result<Option<Marks>> {
     let words = stream.with_keys("MGET");
     let mut marks = Marks::new();
     for (database, _) in caller.keyspace().await? {
         let offsets = caller.call(database, &words).await?;
         for (slot, offset) in slots().zip(offsets.as_array().context("MGET")?) {
             if let Some(offset) = offset.as_bytes() {
+                if offset == FAILED.as_bytes() {
+                    return Ok(None);
+                }
                 marks.insert((slot, database), std::str::from_utf8(offset)?.parse()?);
             }
         }
     }
-    Ok(marks)
+    Ok(Some(marks))
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! Transactions on their way to the cluster: each is executed once, whatever breaks.
 
-use super::marks::StreamId;
+use super::marks::{FAILED, StreamId};
 use super::queues::{Part, Transaction};
 use crate::claim::Lost;
 use crate::client::Connection;
@@ -131,6 +131,10 @@ impl Sender {
             let answer = if is_broken { None } else { connection.reply().await.ok() };
             is_broken = answer.is_none();
             let done = match answer {
+                Some(Value::Bulk(text)) if text == FAILED => bail!(
+                    "a command of the source has failed here, and the answer that says why was lost (out of memory?): the same \
+                     `holdfast import` begins anew"
+                ),
                 Some(Value::Bulk(offset)) => offset_in(&offset).with_context(|| {
                     let mark = self.stream.mark(transaction.slot);
                     format!("somebody else has written the key {mark}, in which the import counts")
@@ -181,7 +185,7 @@ impl Sender {
             let mark = self.stream.mark(transaction.slot);
             let after = transaction.after.expect("the marks were read").to_string();
             connection.push(&["MULTI"]);
-            connection.push(&["SET", &mark, &after, "IFEQ", &after]);
+            connection.push(&["SET", &mark, FAILED, "IFEQ", &after]);
             let commands = transaction.parts.iter().flat_map(|part| &part.commands);
             commands.for_each(|command| connection.push(command));
             let end = transaction.parts.last().map_or(0, |part| part.end).to_string();
@@ -293,9 +297,9 @@ mod tests {
         let sender = Sender::new(Arc::new(Target::one(uri, None)), 0, StreamId(0));
         let script = [
             ("SET # 0 NX GET", "$-1"),
-            ("MULTI,SET # 0 IFEQ 0,FIRST,SECOND,SET # 9,EXEC", "+ + + + + *-1"),
+            ("MULTI,SET # failed IFEQ 0,FIRST,SECOND,SET # 9,EXEC", "+ + + + + *-1"),
             ("SET # 0 NX GET", "$1 5"),
-            ("MULTI,SET # 5 IFEQ 5,SECOND,SET # 9,EXEC", "+ + + + *0"),
+            ("MULTI,SET # failed IFEQ 5,SECOND,SET # 9,EXEC", "+ + + + *0"),
         ];
         let serve = async {
             let (mut stream, mut input) = (listener.accept().await.unwrap().0, BytesMut::new());

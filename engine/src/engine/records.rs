@@ -33,6 +33,14 @@ const REPEATS_TOO_MUCH: &str = "EXECABORT Transaction discarded because of: \
     ERR its commands go through the same large keys too often, split it";
 const REPLY_DROPPED: &str =
     "ERR The transaction was executed, but its reply was dropped: too many long ones are under way";
+const AFTER_FAILURE: &str =
+    "ERR Not executed: an earlier write of the import's transaction has failed";
+
+/// The mark and its expected value, if this is the first command of an import's transaction: see [`IMPORT_MARK`].
+fn import_mark<'a>(first: &[&'a [u8]]) -> Option<(&'a [u8], &'a [u8])> {
+    let &[b"SET", key, _, b"IFEQ", expected] = first else { return None };
+    key.starts_with(IMPORT_MARK.as_bytes()).then_some((key, expected))
+}
 
 impl Engine {
     /// Asks the record's lane; `true` if the record is to be executed, otherwise it is answered.
@@ -323,16 +331,21 @@ impl Engine {
 
     /// Whether a transaction with this first command is an import's, and its mark has gone on: see [`IMPORT_MARK`].
     fn is_overtaken(&self, db: u16, first: &[&[u8]]) -> bool {
-        let &[b"SET", key, _, b"IFEQ", expected] = first else { return false };
-        if !key.starts_with(IMPORT_MARK.as_bytes()) {
+        let Some((key, expected)) = import_mark(first) else {
             return false;
-        }
+        };
         let keys = self.space.dbs[usize::from(db)].slot(Slot::of_key(key).index());
         match keys.and_then(|keys| keys.entries.get(key)).map(Entry::value) {
             Some(ValueRef::Int(value)) => itoa::Buffer::new().format(value).as_bytes() != expected,
             Some(ValueRef::Str(value)) => value != expected,
             _ => true,
         }
+    }
+
+    fn writes(&self, args: &[&[u8]]) -> bool {
+        let args = acl::split_caller(args).1;
+        let command = args.first().and_then(|name| command::lookup(name, self.space.level));
+        command.is_some_and(|command| command.writes(args, &self.space.scripting))
     }
 
     /// `None` if the body is malformed (nothing was executed).
@@ -379,7 +392,14 @@ impl Engine {
         place.in_exec = true;
         // Of the replies together. When it is used up the commands go on, and write no values.
         let mut room = REPLY_BYTES_MAX;
+        let stops_at_error = self.space.level >= 34
+            && exec.commands.first().is_some_and(|first| import_mark(first).is_some());
+        let mut has_failed = false;
         for args in &exec.commands {
+            if has_failed {
+                Reply::new(out, place.resp3).error(AFTER_FAILURE);
+                continue;
+            }
             self.space.look_at_swelling();
             self.space.torn |= self.overdue.is_broken_off();
             if self.space.torn {
@@ -398,6 +418,8 @@ impl Engine {
                 }
                 Some(Err(error)) => Reply::new(out, place.resp3).error(error),
             }
+            // Only writes fail alike on all replicas.
+            has_failed = stops_at_error && out.get(before) == Some(&b'-') && self.writes(args);
             let too_long = out[before..]
                 .strip_prefix(b"-")
                 .is_some_and(|text| text.starts_with(TOO_LONG.as_bytes()));

@@ -128,10 +128,9 @@ impl Live {
                 command.truncate(3);
                 command.push(Bytes::from_static(b"REPLACE"));
             }
-            // Perhaps it is gone already.
             b"DELETE" => {
-                self.caller.write_all(database, &[command]).await?;
-                return Ok(());
+                let name = command.get(2).context("FUNCTION DELETE names no library")?;
+                return self.caller.delete_library(name).await;
             }
             _ => {}
         }

@@ -38,7 +38,7 @@ impl Live {
             if own.split(',').all(|own| own != name) {
                 self.bar
                     .suspend(|| eprintln!("holdfast: library {name} makes way for the snapshot's"));
-                self.caller.write_all(0, &[["FUNCTION", "DELETE", &name]]).await?;
+                self.caller.delete_library(name.as_bytes()).await?;
                 self.state.renew(&mut self.caller).await?;
             }
         }

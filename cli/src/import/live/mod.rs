@@ -75,20 +75,27 @@ pub(super) struct Live {
 
 impl Live {
     /// Goes on from `state`.
-    pub(super) async fn begin(plan: Plan, state: State, bar: ProgressBar) -> anyhow::Result<Self> {
+    pub(super) async fn begin(
+        plan: Plan,
+        mut state: State,
+        bar: ProgressBar,
+    ) -> anyhow::Result<Self> {
         let mut caller = Caller::new(Arc::clone(&plan.target));
         std::fs::create_dir_all(&plan.folder).with_context(|| plan.folder.display().to_string())?;
         let mut spool =
             Spool::create(&plan.folder.join("spool")).context("keep what the source sends")?;
         let epoch = spool.begin()?;
         let shared = Shared::new(spool);
-        let known = state.known();
-        let resumed = known.is_some();
-        let executed = if resumed {
-            marks::read(&mut caller, state.stream).await?
-        } else {
-            marks::Marks::new()
+        let executed = match state.known() {
+            Some(_) => marks::read(&mut caller, state.stream).await?,
+            None => None,
         };
+        if executed.is_none() {
+            // After a command that has failed only a snapshot makes the cluster equal to its source.
+            state.phase = Phase::Filling;
+        }
+        let (known, resumed) = (state.known(), executed.is_some());
+        let executed = executed.unwrap_or_default();
         shared.done.store(state.place.offset, Ordering::Relaxed);
         shared.received.store(state.place.offset, Ordering::Relaxed);
         let (sender, news) = mpsc::channel(8);
