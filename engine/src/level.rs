@@ -14,4 +14,6 @@
 pub use holdfast_proto::level::LEVEL_MIN;
 
 /// The highest level that this build knows.
-pub const LEVEL: u16 = 33;
+///
+/// 34: an import's transaction ends at its first write that fails; worker ids carry a nonce, and are retired by their number.
+pub const LEVEL: u16 = 34;
