@@ -10,17 +10,21 @@
 //! The cores do no input or output: [`seal`] encrypts, [`manifest`] says what a backup consists of, [`retention`]
 //! which ones have had their time, [`archive`] what lies between them. Around them, [`store`] is the folder or the bucket and [`transfer`] moves one
 //! object there or back. [`rebuild`] makes a shard of them again, and [`drill`] proves that it can.
+//! [`search`], [`export`] and [`deletion`] are what operators do, from the command line and from the dashboard.
 
 #![forbid(unsafe_code)]
 
 pub mod archive;
 pub mod config;
+pub mod deletion;
 pub mod drill;
 pub mod error;
+pub mod export;
 pub mod manifest;
 pub mod rebuild;
 pub mod retention;
 pub mod seal;
+pub mod search;
 pub mod store;
 pub mod transfer;
 

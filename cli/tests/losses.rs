@@ -647,7 +647,7 @@ async fn a_copy_of_a_node_that_lives_takes_nothing_from_it() {
         tokio::time::sleep(POLL).await;
     }
     let removed = holdfast(&cluster, &["node", "remove", "4"]);
-    assert!(text(&removed.stderr).contains("stop it first"), "{removed:?}");
+    assert!(text(&removed.stderr).contains("drain it first"), "{removed:?}");
     fourth.end();
     while !holdfast(&cluster, &["node", "remove", "4"]).status.success() {
         assert!(begun.elapsed() < LIMIT);

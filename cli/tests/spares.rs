@@ -268,7 +268,7 @@ async fn nodes_are_drained_and_copies_come_and_go() {
         until(&cluster, |topology| is_whole(topology, 1, drained)).await;
         let last = cluster.primary(1).await.unwrap().to_string();
         let refused = refusal(&cluster, &["node", "drain", &last, "--for-restart"]);
-        assert!(refused.contains("no other copy"), "{refused}");
+        assert!(refused.contains("no other replica"), "{refused}");
         order(&cluster, &["node", "drain", &name, "--cancel"]);
         order(&cluster, &["plan", "set", "--copies", "3", "--persistence", "aof-always"]);
         until(&cluster, |topology| is_whole(topology, 3, 0)).await;

@@ -11,6 +11,7 @@ use holdfast_platform::config_file::{same_secret, to_hex};
 use holdfast_platform::mtls::{Role, grpc};
 use holdfast_proto::ids::{LogIndex, ShardId};
 use holdfast_proto::v1;
+use holdfast_proto::v1::backup_store_server::BackupStoreServer;
 use holdfast_proto::v1::checkpoint_source_server::{CheckpointSource, CheckpointSourceServer};
 use holdfast_proto::v1::node_control_server::{NodeControl, NodeControlServer};
 use rustix::io::Errno;
@@ -34,7 +35,7 @@ const CHUNKS_AHEAD: usize = 2;
 const ORDER_TIMEOUT: Duration = Duration::from_secs(30);
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Who may call a method: only nodes get data, only sentinels give orders.
+/// Who may call a method: only nodes pull checkpoints; only sentinels give orders, and use the backup store for their dashboard.
 pub(crate) fn callers_of(method: &str) -> &'static [Role] {
     match method {
         "Pull" => &[Role::Node],
@@ -57,7 +58,7 @@ pub(crate) struct Handlers {
 
 impl Handlers {
     #[allow(clippy::result_large_err)] // Tonic's error type.
-    fn check(&self, secret: &[u8]) -> Result<(), Status> {
+    pub(crate) fn check(&self, secret: &[u8]) -> Result<(), Status> {
         if same_secret(secret, &self.node.secret) {
             return Ok(());
         }
@@ -257,11 +258,12 @@ impl CheckpointSource for Handlers {
     }
 }
 
-/// Both services on one port: tonic's router would bring a web framework along.
+/// All services on one port: tonic's router would bring a web framework along.
 #[derive(Clone)]
 pub(crate) struct Services {
     control: NodeControlServer<Handlers>,
     source: CheckpointSourceServer<Handlers>,
+    store: BackupStoreServer<Handlers>,
     /// This node's id.
     own: u64,
     topology: tokio::sync::watch::Receiver<Arc<v1::Topology>>,
@@ -274,6 +276,7 @@ impl Services {
             own: control.node.node.0,
             topology: control.topology.clone(),
             control: NodeControlServer::from_arc(Arc::clone(&control)),
+            store: BackupStoreServer::from_arc(Arc::clone(&control)),
             source: CheckpointSourceServer::from_arc(control),
         }
     }
@@ -335,8 +338,10 @@ impl Service<http::Request<Body>> for Services {
             Box::pin(std::future::ready(Ok(refusal.into_http())))
         } else if request.uri().path().starts_with("/holdfast.v1.CheckpointSource/") {
             self.source.call(request)
+        } else if request.uri().path().starts_with("/holdfast.v1.BackupStore/") {
+            self.store.call(request)
         } else {
-            // This one also answers "unimplemented" to what is neither.
+            // This one also answers "unimplemented" to anything else.
             self.control.call(request)
         }
     }

@@ -84,6 +84,7 @@ mod shard_shared;
 mod shared;
 #[cfg(feature = "simulation")]
 pub mod sim;
+mod store_service;
 mod subscribers;
 mod topology_cache;
 mod trial_load;

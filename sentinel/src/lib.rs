@@ -8,6 +8,7 @@
 
 pub mod config;
 pub mod core;
+pub mod input;
 pub mod reports;
 
 mod ages;

@@ -544,12 +544,9 @@ impl Api for Service {
         let v1::RemoveNodeRequest { secret, node, author } = request.into_inner();
         self.check(&secret)?;
         self.check_leader()?;
-        if self.sentinel.observer().view().answers(clock::monotonic(), NodeId(node)) {
-            let text = format!(
-                "node {node} runs: stop it first (`holdfast node drain` moves its copies away before that)"
-            );
-            return Err(Status::failed_precondition(self.sentinel.named(&text)));
-        }
+        let removal =
+            checks::removal(clock::monotonic(), self.sentinel.observer().view(), NodeId(node));
+        removal.map_err(|text| Status::failed_precondition(self.sentinel.named(&text)))?;
         self.propose_for(author, Command::RemoveNode(RemoveNode { node })).await?;
         Ok(Response::new(v1::RemoveNodeReply {}))
     }
@@ -741,6 +738,10 @@ impl Api for Service {
         let request = request.into_inner();
         self.check(&request.secret)?;
         let change = request.change.unwrap_or_default();
+        for step in self.sentinel.group.published().metadata.steps_before(&change) {
+            let before = Command::ChangeAccess(v1::AccessChange { step: Some(step) });
+            self.propose_checked(request.author.clone(), before).await?;
+        }
         self.propose_checked(request.author, Command::ChangeAccess(change)).await?;
         Ok(Response::new(v1::ChangeAccessReply {}))
     }

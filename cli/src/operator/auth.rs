@@ -16,7 +16,7 @@ use std::path::PathBuf;
 
 #[derive(clap::Subcommand)]
 pub(crate) enum AuthCommand {
-    /// Give a user a new password, and let the old one hold for a while.
+    /// Give a user a new password, and let the old one work for a while.
     ///
     /// Without a file or a command the password is made here and printed. Clients that are connected stay so.
     Rotate(RotateArgs),
@@ -26,10 +26,10 @@ pub(crate) enum AuthCommand {
 pub(crate) struct RotateArgs {
     #[arg(long, default_value = "default")]
     user: String,
-    /// How long the old password holds: `12h`, `7d`.
+    /// How long the old password still works, and at most those before it: `12h`, `7d`.
     #[arg(long, value_name = "TIME", default_value = "1d", value_parser = span::parse)]
     keep_old: Span,
-    /// The old password does not hold any more.
+    /// End the old password now, and those from before earlier rotations.
     #[arg(long, conflicts_with = "keep_old")]
     at_once: bool,
     /// Take the new password from the first line of a file.
@@ -106,7 +106,7 @@ pub(super) async fn run(command: &AuthCommand, cluster: &ClusterArgs) -> anyhow:
     {
         for other in known.credentials.iter().filter(|other| other.user == args.user) {
             eprintln!(
-                "holdfast: the password {} of this user still holds: see `holdfast credentials`",
+                "holdfast: the credential {} of this user still works: see `holdfast credentials`",
                 other.name
             );
         }

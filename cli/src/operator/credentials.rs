@@ -4,24 +4,26 @@ use super::span::{self, Span};
 use crate::cluster::ClusterArgs;
 use crate::deployment::files::random_hex;
 use crate::output::say;
+use anyhow::anyhow;
 use holdfast_platform::clock;
 use holdfast_proto::acl;
 use holdfast_proto::v1::Credential;
 use holdfast_proto::v1::access_change::Step;
 use holdfast_sentinel::core::metadata::access::is_valid;
-use holdfast_sentinel::reports;
+use holdfast_sentinel::{input, reports};
 
 #[derive(clap::Subcommand)]
 pub(crate) enum CredentialsCommand {
-    /// Show the names, whose passwords they are, and until when they hold.
+    /// Show the names, whose passwords they are, and when they expire.
     List,
     /// Make one more password for a user. It is printed once.
     Create {
         /// Who or what will use it.
         name: String,
-        #[arg(long, default_value = "default")]
-        user: String,
-        /// How long it holds: `12h`, `90d`, or `always`.
+        /// Whose password it is [default: the user of the same name; `default` if that is the only user].
+        #[arg(long)]
+        user: Option<String>,
+        /// How long it is valid: `12h`, `90d`, or `always`.
         #[arg(long = "for", value_name = "TIME", default_value = "always", value_parser = span::parse)]
         span: Span,
     },
@@ -43,13 +45,18 @@ pub(super) async fn run(command: &CredentialsCommand, cluster: &ClusterArgs) -> 
             let mut table = super::table(["credential", "user", "until (UTC)", "state"]);
             for known in &reply.credentials {
                 // Its user may have got other passwords, or be gone.
-                let state = if is_valid(&spec, known) { "good" } else { "void" };
+                let state = if is_valid(&spec, known) { "valid" } else { "invalid" };
                 let until = span::end(known.expires_ms, now_ms);
                 table.add_row([known.name.as_str(), &known.user, &until, state]);
             }
             say!("{table}");
         }
         CredentialsCommand::Create { name, user, span } => {
+            // Before the change: afterwards nothing may keep the new password from the operator.
+            let topology = access.topology().await?;
+            let spec = topology.spec.clone().unwrap_or_default();
+            let user = input::credential_user(&spec, name, user.as_deref())
+                .map_err(|reason| anyhow!("{reason}, with --user"))?;
             let password = random_hex::<16>();
             let credential = Credential {
                 name: name.clone(),
@@ -59,12 +66,14 @@ pub(super) async fn run(command: &CredentialsCommand, cluster: &ClusterArgs) -> 
                 ..Credential::default()
             };
             access.client().change_access(Step::CreateCredential(credential)).await?;
-            let uris = reports::uris(&access.topology().await?, user, Some(&password));
+            let uris = reports::uris(&topology, &user, Some(&password));
             if cluster.json {
                 let value = serde_json::json!({
                     "name": name, "user": user, "password": password, "uris": uris,
                 });
                 say!("{value}");
+            } else if uris.is_empty() {
+                say!("{password}");
             } else {
                 uris.iter().for_each(|uri| say!("{uri}"));
             }

@@ -1,9 +1,11 @@
 //! `holdfast groups`: users that share their rules.
 
+use super::parameters::present;
 use crate::cluster::ClusterArgs;
 use crate::output::say;
-use holdfast_proto::v1::GroupChange;
 use holdfast_proto::v1::access_change::Step;
+use holdfast_proto::v1::{ClusterSpec, GroupChange};
+use holdfast_sentinel::input::user_names;
 use holdfast_sentinel::reports;
 
 #[derive(clap::Subcommand, Clone)]
@@ -34,21 +36,25 @@ pub(crate) enum GroupsCommand {
 }
 
 impl GroupsCommand {
-    fn step(self) -> Option<Step> {
+    fn step(self, spec: &ClusterSpec) -> Option<Step> {
         let none = GroupChange::default();
         Some(Step::ChangeGroup(match self {
             Self::List => return None,
             Self::Delete { name } => return Some(Step::DeleteGroup(name)),
             Self::Set { name, rules } => GroupChange { name, rules: Some(rules), ..none },
-            Self::Add { name, users } => GroupChange { name, add: users, ..none },
-            Self::Remove { name, users } => GroupChange { name, remove: users, ..none },
+            Self::Add { name, users } => {
+                GroupChange { name, add: user_names(spec, &users), ..none }
+            }
+            Self::Remove { name, users } => {
+                GroupChange { name, remove: user_names(spec, &users), ..none }
+            }
         }))
     }
 }
 
 pub(super) async fn run(command: &GroupsCommand, cluster: &ClusterArgs) -> anyhow::Result<()> {
     let access = cluster.access()?;
-    if let Some(step) = command.clone().step() {
+    if let Some(step) = command.clone().step(&present(cluster).await?) {
         access.client().change_access(step).await?;
     }
     let known = access.client().access().await?;

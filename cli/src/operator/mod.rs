@@ -50,7 +50,7 @@ pub(crate) enum OperatorCommand {
     /// Act on one replica.
     #[command(subcommand)]
     Replica(replica::ReplicaCommand),
-    /// Show or change how many copies the shards have, how much memory, and when writes reach the disk.
+    /// Show or change how many replicas the shards have, how much memory, and when writes reach the disk.
     Plan(plan::PlanArgs),
     Resize(plan::ResizeArgs),
     /// Add or remove shards, or move slots, while clients work; watch and steer that.

@@ -3,21 +3,22 @@
 use crate::cluster::{ClusterAccess, ClusterArgs};
 use crate::output::say;
 use anyhow::{Context, bail};
-use holdfast_proto::v1::{NodeDuty, ReplicaInfo, ReplicaRole, StatusReply};
+use holdfast_proto::v1::{NodeDuty, StatusReply};
+use holdfast_sentinel::core::checks;
 use holdfast_sentinel::reports::{jobs, names};
 use std::time::Duration;
 
 #[derive(clap::Subcommand)]
 pub(crate) enum NodeCommand {
-    /// Move a node's copies to other nodes, so that it can be stopped for good; or only its primaries, for a
+    /// Move a node's replicas to other nodes, so that it can be removed; or only its primaries, for a
     /// restart. Clients notice nothing.
     Drain(DrainArgs),
-    /// Take a node that is down, and will not come back, out of the cluster. Its copies are made anew on
-    /// nodes that have room for them.
+    /// Take a node out of the cluster for good: one that is drained, or one that is down and will not come back. The
+    /// replicas that it still has are rebuilt on other nodes.
     Remove {
         /// By host, address or number.
         node: String,
-        /// Also if it has the only copy of a shard: what is not in the backups is lost.
+        /// Also if it has the only replica of a shard: what is not in the backups is lost.
         #[arg(long)]
         force: bool,
     },
@@ -27,7 +28,7 @@ pub(crate) enum NodeCommand {
 pub(crate) struct DrainArgs {
     /// By host, address or number.
     node: String,
-    /// It will be back within ten minutes: its copies stay, other nodes lead, and nothing is replaced.
+    /// It will be back within ten minutes: its replicas stay, other nodes lead, and nothing is replaced.
     #[arg(long)]
     for_restart: bool,
     /// Have the node take part in everything again.
@@ -51,22 +52,9 @@ pub(super) async fn run(command: &NodeCommand, cluster: &ClusterArgs) -> anyhow:
             let access = cluster.access()?;
             let topology = access.topology().await?;
             let id = names::find(&topology, node).map_err(anyhow::Error::msg)?;
-            // A node that was removed is still listed while it has copies.
-            let is_there = |copy: &ReplicaInfo| {
-                topology.nodes.iter().any(|it| it.id == copy.node && !it.peer_addr.is_empty())
-            };
-            // What a learner has may be long outdated.
-            let is_whole = |copy: &&ReplicaInfo| {
-                [ReplicaRole::Voter, ReplicaRole::Leaving].contains(&copy.role()) && is_there(copy)
-            };
-            let only = topology.shards.iter().find(|shard| {
-                let mut whole = shard.replicas.iter().filter(is_whole).peekable();
-                whole.peek().is_some() && whole.all(|copy| copy.node == id)
-            });
-            if let Some(shard) = only.filter(|_| !force) {
+            if let Some(shard) = checks::only_replica_on(&topology, id).filter(|_| !force) {
                 bail!(
-                    "{node} has the only copy of shard {}: start it, or give that up with --force",
-                    shard.id
+                    "{node} has the only replica of shard {shard}: start it, or give that up with --force"
                 );
             }
             access.client().remove_node(id).await?;
@@ -102,7 +90,7 @@ async fn drain(args: &DrainArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
     if !cluster.json {
         match duty {
             NodeDuty::Restarts => say!("{name} leads nothing: restart it within ten minutes"),
-            _ => say!("{name} has no copies: stop it, then `holdfast node remove {}`", args.node),
+            _ => say!("{name} has no replicas: `holdfast node remove {}`, then stop it", args.node),
         }
     }
     Ok(())
@@ -151,7 +139,7 @@ fn is_done(status: &StatusReply, node: u64, duty: NodeDuty) -> anyhow::Result<bo
     if info.duty() != duty {
         let mut replicas = topology.shards.iter().flat_map(|shard| &shard.replicas);
         if duty == NodeDuty::Drained && replicas.any(|replica| replica.node == node) {
-            bail!("the drain was cancelled, and the node has copies");
+            bail!("the drain was cancelled, and the node has replicas");
         }
         // It has restarted already.
         return Ok(true);

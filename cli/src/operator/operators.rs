@@ -21,7 +21,7 @@ pub(crate) enum OperatorsCommand {
     Create {
         /// Of a person or a program: the history names it beside what it did.
         name: String,
-        /// What it may do: `viewer` looks; `connector` also sees how clients connect; `dba-operator` also hands over,
+        /// What it may do: `viewer` looks; `connector` also sees addresses and names of credentials, but no password; `dba-operator` also fails over,
         /// changes settings and users; `cluster-admin` does everything.
         #[arg(long, default_value = "viewer",
               value_parser = ["viewer", "connector", "dba-operator", "cluster-admin"])]

@@ -5,6 +5,7 @@ use crate::output::say;
 use anyhow::{Context, bail};
 use holdfast_proto::parameters::{self, Scope};
 use holdfast_proto::{glob, placement, v1};
+use holdfast_sentinel::input;
 use std::collections::BTreeMap;
 
 #[derive(clap::Subcommand)]
@@ -17,7 +18,7 @@ pub(crate) enum ParametersCommand {
     },
     /// Change parameters of the running cluster: all of them or none.
     Set {
-        /// `name=value`, any number of them.
+        /// `name=value`, any number of them. Sizes take a unit: `maxmemory=8gb`.
         #[arg(required = true)]
         changes: Vec<String>,
     },
@@ -52,12 +53,14 @@ pub(super) async fn run(command: &ParametersCommand, cluster: &ClusterArgs) -> a
                 let (name, value) = change
                     .split_once('=')
                     .with_context(|| format!("'{change}' is not name=value"))?;
+                let name = name.trim();
                 if name.eq_ignore_ascii_case(placement::SETTING) {
                     bail!(
                         "{name} is changed with `holdfast colocation`, which looks for keys first"
                     );
                 }
-                settings.insert(name.to_owned(), value.to_owned());
+                let value = input::setting(name, value).map_err(anyhow::Error::msg)?;
+                settings.insert(name.to_owned(), value);
             }
             cluster.access()?.set_settings(settings).await?;
         }
@@ -67,5 +70,5 @@ pub(super) async fn run(command: &ParametersCommand, cluster: &ClusterArgs) -> a
 
 /// The specification and settings of the cluster now.
 pub(crate) async fn present(cluster: &ClusterArgs) -> anyhow::Result<v1::ClusterSpec> {
-    cluster.access()?.topology().await?.spec.context("the cluster is not founded yet")
+    cluster.access()?.topology().await?.spec.context("the cluster is not bootstrapped yet")
 }

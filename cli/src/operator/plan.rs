@@ -5,10 +5,10 @@ use crate::cluster::{ClusterAccess, ClusterArgs};
 use crate::output::say;
 use anyhow::{Context, bail};
 use holdfast_proto::parameters::ClusterSettings;
-use holdfast_proto::parameters::Kind;
 use holdfast_proto::v1::{ClusterSpec, PersistenceMode, SetPlanRequest, StatusReply};
 use holdfast_sentinel::core::metadata::copies::mode_name;
 use holdfast_sentinel::core::plans::{self, Named};
+use holdfast_sentinel::input;
 use holdfast_sentinel::reports::jobs::awaited_for_persistence;
 use std::time::{Duration, Instant};
 
@@ -28,18 +28,18 @@ enum PlanCommand {
 #[derive(Default, clap::Args)]
 #[group(required = true, multiple = true)]
 struct What {
-    /// hobbyist (1 copy, 1 GiB, 5 databases, the latest backup), startup (1 copy, 4 GiB, backups of 1 day), business
-    /// (2 copies, 16 GiB, 3 days) or premium (3 copies, all memory, 13 days). Less memory if the nodes bear no more.
-    #[arg(conflicts_with = "copies", value_parser = Named::find)]
+    /// hobbyist (1 replica, 1 GiB, 5 databases, the latest backup), startup (1 replica, 4 GiB, backups of 1 day), business
+    /// (2 replicas, 16 GiB, 3 days) or premium (3 replicas, all memory, 13 days). Less memory if the nodes cannot hold more.
+    #[arg(conflicts_with = "replicas", value_parser = Named::find)]
     name: Option<&'static Named>,
-    /// Copies of each shard, on as many nodes: 1, 2, 3 or 5.
-    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
-    copies: Option<u32>,
-    /// What all shards together may have: bytes, or `4gb`.
-    #[arg(long, value_name = "BYTES", value_parser = bytes)]
+    /// Replicas of each shard, the primary included, on as many nodes: 1, 2, 3 or 5.
+    #[arg(long, alias = "copies", value_parser = count)]
+    replicas: Option<u32>,
+    /// What all shards together may have, such as `512mb` or `4gb`.
+    #[arg(long, value_name = "SIZE", value_parser = bytes)]
     memory: Option<u64>,
-    /// How many databases clients may use; at most those that the cluster was founded with.
-    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
+    /// How many databases clients may use; at most those that the cluster was created with.
+    #[arg(long, value_parser = count)]
     databases: Option<u32>,
     /// When writes reach the disk: none, rdb, aof-everysec, aof-always.
     #[arg(long, value_name = "MODE", value_parser = mode)]
@@ -55,11 +55,11 @@ struct SetArgs {
     dry_run: bool,
 }
 
-/// Change how much memory the data may take, if the nodes can bear it.
+/// Change how much memory the data may take, if the nodes can hold it.
 #[derive(clap::Args)]
 pub(crate) struct ResizeArgs {
-    /// What all shards together may have: bytes, or `4gb`.
-    #[arg(long, value_name = "BYTES", value_parser = bytes)]
+    /// What all shards together may have, such as `512mb` or `4gb`.
+    #[arg(long, value_name = "SIZE", value_parser = bytes)]
     memory: u64,
     /// Only say what would happen, and what is in the way.
     #[arg(long)]
@@ -70,8 +70,15 @@ pub(crate) struct ResizeArgs {
 const MODE_PATIENCE: Duration = Duration::from_secs(30);
 
 fn bytes(text: &str) -> Result<u64, String> {
-    let checked = Kind::Memory(1, i64::MAX as u64).check(text, "0").map_err(|e| e.to_string())?;
-    checked.parse().map_err(|_| format!("'{text}' is no number of bytes"))
+    match input::memory_limit(text)? {
+        0 => Err("a plan has a limit; `holdfast parameters set maxmemory=0` lifts it".to_owned()),
+        bytes => Ok(bytes),
+    }
+}
+
+fn count(text: &str) -> Result<u32, String> {
+    let count = text.trim().parse().ok().filter(|count| *count > 0);
+    count.ok_or_else(|| "give a whole number of at least 1".to_owned())
 }
 
 fn mode(text: &str) -> Result<PersistenceMode, String> {
@@ -84,7 +91,7 @@ pub(super) async fn run(args: &PlanArgs, cluster: &ClusterArgs) -> anyhow::Resul
     let Some(PlanCommand::Set(args)) = &args.command else {
         let status = cluster.access()?.status().await?;
         let spec = status.topology.as_ref().and_then(|topology| topology.spec.clone());
-        show(cluster, &status, &spec.context("the cluster is not founded yet")?);
+        show(cluster, &status, &spec.context("the cluster is not bootstrapped yet")?);
         return Ok(());
     };
     set(args, cluster).await
@@ -97,10 +104,10 @@ pub(super) async fn resize(args: &ResizeArgs, cluster: &ClusterArgs) -> anyhow::
 
 async fn set(args: &SetArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
     let access = cluster.access()?;
-    let What { name, copies, memory, databases, persistence } = args.what;
+    let What { name, replicas, memory, databases, persistence } = args.what;
     let wanted = SetPlanRequest {
         name: name.map_or("", |plan| plan.name).to_owned(),
-        copies: copies.unwrap_or(0),
+        copies: replicas.unwrap_or(0),
         memory_bytes: memory.unwrap_or(0),
         databases: databases.unwrap_or(0),
         persistence: persistence.map_or(0, Into::into),
@@ -143,6 +150,7 @@ fn show(cluster: &ClusterArgs, status: &StatusReply, spec: &ClusterSpec) {
     if cluster.json {
         let value = serde_json::json!({
             "name": name,
+            "replicas": spec.replicas,
             "copies": spec.replicas,
             "shards": spec.shards,
             "databases": databases,
@@ -152,19 +160,15 @@ fn show(cluster: &ClusterArgs, status: &StatusReply, spec: &ClusterSpec) {
         });
         return say!("{value}");
     }
-    let memory = match settings.maxmemory {
-        0 => "no limit".to_owned(),
-        bytes => format!("{} MiB", bytes >> 20),
-    };
-    say!("plan         {}", name.unwrap_or("its own"));
-    say!("copies       {}", spec.replicas);
-    say!("memory       {memory}");
+    say!("plan         {}", name.unwrap_or("custom"));
+    say!("replicas     {}", spec.replicas);
+    say!("memory       {}", plans::memory_text(settings.maxmemory));
     say!("persistence  {}", mode_name(spec.persistence()));
     say!("databases    {databases} of {}", spec.databases);
     say!("backups      {}", plans::kept_text(days));
     for shard in status.copies.iter().filter(|shard| !shard.progress.is_empty()) {
         say!(
-            "shard {}: {} of {} copies; {}",
+            "shard {}: {} of {} replicas; {}",
             shard.shard,
             shard.there,
             shard.wanted,

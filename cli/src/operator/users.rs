@@ -5,7 +5,7 @@ use crate::cluster::ClusterArgs;
 use crate::output::say;
 use holdfast_proto::acl::User;
 use holdfast_sentinel::core::metadata::access::{delete_user, permit};
-use holdfast_sentinel::reports;
+use holdfast_sentinel::{input, reports};
 
 #[derive(clap::Subcommand)]
 pub(crate) enum UsersCommand {
@@ -44,7 +44,12 @@ pub(super) async fn run(command: &UsersCommand, cluster: &ClusterArgs) -> anyhow
             say!("{table}");
             return Ok(());
         }
-        UsersCommand::Set { name, rules, off } => permit(&spec, name, rules, Some(!off)),
+        UsersCommand::Set { name, rules, off } => {
+            if !input::is_user(&spec, name) {
+                input::check_new_user(&spec, name).map_err(anyhow::Error::msg)?;
+            }
+            permit(&spec, name, rules, Some(!off))
+        }
         UsersCommand::Delete { name } => delete_user(&spec, name),
     };
     let change = change.map_err(anyhow::Error::msg)?;

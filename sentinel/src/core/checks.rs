@@ -1,6 +1,8 @@
 //! What an operator's order about a node, or about what the cluster is, would do; and what is in its way.
 //! An order that could not be carried out is refused at once, with what would help.
 
+use std::time::Duration;
+
 use holdfast_proto::ids::{NodeId, ShardId};
 use holdfast_proto::parameters::ClusterSettings;
 use holdfast_proto::v1;
@@ -35,7 +37,7 @@ pub fn drain(view: &ClusterView, node: NodeId, duty: NodeDuty) -> DrainNodeReply
     }
     if duty != NodeDuty::Serves && view.verdict(node) != Verdict::Up {
         let text = format!(
-            "node {node:#} is not up: if it will not come back, `holdfast node remove {node:#}` has its copies made anew"
+            "node {node:#} is not up: if it will not come back, `holdfast node remove {node:#}` has its replicas rebuilt"
         );
         reply.obstacles.push(text);
         return reply;
@@ -52,10 +54,39 @@ pub fn drain(view: &ClusterView, node: NodeId, duty: NodeDuty) -> DrainNodeReply
     reply
 }
 
-/// Whether copies are still to leave a node.
+/// A node may be removed when it is down, or when it is drained and its last replica has left.
+pub fn removal(now: Duration, view: &ClusterView, node: NodeId) -> Result<(), String> {
+    match (is_drained(view, node), view.hosts(node)) {
+        _ if !view.answers(now, node) => Ok(()),
+        (true, false) => Ok(()),
+        (true, true) => {
+            Err(format!("node {node:#} still has replicas: wait until its drain is done"))
+        }
+        (false, _) => Err(format!("node {node:#} runs: drain it first (`holdfast node drain`)")),
+    }
+}
+
+/// A shard that would have no replica left without this node.
+pub fn only_replica_on(topology: &v1::Topology, node: u64) -> Option<u32> {
+    // A node that was removed is still listed while it has replicas.
+    let is_there = |replica: &v1::ReplicaInfo| {
+        topology.nodes.iter().any(|it| it.id == replica.node && !it.peer_addr.is_empty())
+    };
+    // What a learner has may be long outdated.
+    let is_whole = |replica: &&v1::ReplicaInfo| {
+        [ReplicaRole::Voter, ReplicaRole::Leaving].contains(&replica.role()) && is_there(replica)
+    };
+    let only = topology.shards.iter().find(|shard| {
+        let mut whole = shard.replicas.iter().filter(is_whole).peekable();
+        whole.peek().is_some() && whole.all(|replica| replica.node == node)
+    });
+    only.map(|shard| shard.id)
+}
+
+/// Whether an operator has drained a node; it may still have replicas.
 pub fn is_drained(view: &ClusterView, node: NodeId) -> bool {
     let is_it = |info: &v1::NodeInfo| info.id() == node && info.duty() == NodeDuty::Drained;
-    view.hosts(node) && view.topology.nodes.iter().any(is_it)
+    view.topology.nodes.iter().any(is_it)
 }
 
 /// The others must be a majority, also without those that may go at any time.
@@ -76,16 +107,16 @@ fn may_pause(view: &ClusterView, shard: &v1::ShardInfo, node: NodeId, reply: &mu
     let (left, needed) = (left.count(), if copies == 2 { 1 } else { quorum(shard) });
     if copies == 1 {
         let text = format!(
-            "shard {id} has no other copy, and would not serve meanwhile: without --for-restart its copy moves first"
+            "shard {id} has no other replica, and would not serve meanwhile: without --for-restart its replica moves first"
         );
         reply.obstacles.push(text);
     } else if left < needed {
         let text = format!(
-            "shard {id} needs {needed} copies to serve, and would have {left}: wait until the others are back"
+            "shard {id} needs {needed} replicas to serve, and would have {left}: wait until the others are back"
         );
         reply.obstacles.push(text);
     } else if view.serving(ShardId(id)).is_some_and(|primary| primary.node == node) {
-        reply.steps.push(format!("shard {id}: another copy becomes primary"));
+        reply.steps.push(format!("shard {id}: another replica becomes primary"));
     }
 }
 
@@ -114,7 +145,7 @@ fn may_move(
         );
         return reply.obstacles.push(text);
     }
-    reply.steps.push(format!("shard {id}: its copy moves to node {target:#}"));
+    reply.steps.push(format!("shard {id}: its replica moves to node {target:#}"));
     let stores = view.topology.stores_backups(target);
     if only_store(view, shard) == Some(replica) && !stores {
         let text = format!(
@@ -132,6 +163,7 @@ pub fn plan(view: &ClusterView, order: &SetPlanRequest) -> SetPlanReply {
         Ok(wanted) => wanted,
         Err(obstacle) => return SetPlanReply { obstacles: vec![obstacle], ..reply },
     };
+    reply.steps = wanted.changes(&spec);
     if wanted.copies != 0 && wanted.copies != spec.replicas {
         copies(view, spec.replicas, wanted.copies, &mut reply);
         keep_writable(&spec, wanted.copies, &mut reply);
@@ -144,10 +176,8 @@ pub fn plan(view: &ClusterView, order: &SetPlanRequest) -> SetPlanReply {
     if wanted.databases != 0 {
         limit_databases(view, &spec, wanted.databases, &mut reply);
     }
-    if let Some(named) = wanted.named {
-        let stores = view.topology.has_store();
-        let none = || "no backups are made until the nodes have a store for them".to_owned();
-        reply.steps.push(if stores { named.backups_text() } else { none() });
+    if wanted.named.is_some() && !view.topology.has_store() {
+        reply.steps.push("no backups are made until the nodes have a store for them".to_owned());
     }
     let (old, new) = (spec.persistence(), order.persistence());
     if new != PersistenceMode::Unspecified && new != old {
@@ -155,27 +185,30 @@ pub fn plan(view: &ClusterView, order: &SetPlanRequest) -> SetPlanReply {
             .unwrap_or("writes are synced by a majority before they are answered");
         reply.steps.push(step.to_owned());
     }
+    if reply.steps.is_empty() {
+        reply.steps.push("nothing changes: the cluster has this plan already".to_owned());
+    }
     reply
 }
 
 /// Each shard is to have so many copies.
 fn copies(view: &ClusterView, present: u32, copies: u32, reply: &mut SetPlanReply) {
     if !COPIES.contains(&copies) {
-        return reply.obstacles.push(format!("a shard has 1, 2, 3 or 5 copies, not {copies}"));
+        return reply.obstacles.push(format!("a shard has 1, 2, 3 or 5 replicas, not {copies}"));
     }
     let fit = |info: &&v1::NodeInfo| {
         info.duty() == NodeDuty::Serves && view.verdict(info.id()) == Verdict::Up
     };
     let nodes = view.topology.nodes.iter().filter(fit).count();
     if copies > present && copies as usize > nodes {
-        let text = format!("{copies} copies need {copies} nodes, and {nodes} are up: start more");
+        let text = format!("{copies} replicas need {copies} nodes, and {nodes} are up: start more");
         return reply.obstacles.push(text);
     }
     let crowding = Crowding::of(&view.topology);
     for shard in view.topology.shards.iter().filter(|_| copies < present) {
         if let Some(copy) = only_store(view, shard).filter(|it| crowding.is_crowded(it.node())) {
             reply.obstacles.push(format!(
-                "only node {} can back shard {} up, and it does not bear its copies at maxmemory: give the other nodes `[backup]` too, or lower that",
+                "only node {} can back shard {} up, and it cannot hold its replicas at maxmemory: give the other nodes `[backup]` too, or lower that",
                 copy.node, shard.id
             ));
         }
@@ -186,7 +219,7 @@ fn copies(view: &ClusterView, present: u32, copies: u32, reply: &mut SetPlanRepl
         if places(shard).any(is_unmade) && choose(view, shard, None).is_err() {
             let id = shard.id;
             reply.obstacles.push(format!(
-                "shard {id} misses a copy, which has to be made before one can go: start a node, or remove the one that is away"
+                "shard {id} misses a replica, which has to be made before one can go: start a node, or remove the one that is away"
             ));
         }
     }
@@ -194,7 +227,7 @@ fn copies(view: &ClusterView, present: u32, copies: u32, reply: &mut SetPlanRepl
         let id = shard.id;
         match choose(view, shard, None) {
             Ok(node) => {
-                reply.steps.push(format!("shard {id}: another copy is made on node {node:#}"))
+                reply.steps.push(format!("shard {id}: another replica is made on node {node:#}"))
             }
             Err(reason) => reply.obstacles.push(format!("shard {id}: {reason}")),
         }
@@ -237,7 +270,7 @@ fn bear_data(
         reply.obstacles.push(text);
     } else if wanted.memory_bytes == 0 && is_borne && present > bearable {
         let text = format!(
-            "with {} copies the nodes can bear {mib} MiB of data, less than maxmemory: add `--memory {mib}mb`, or start more nodes",
+            "with {} replicas the nodes can bear {mib} MiB of data, less than maxmemory: add `--memory {mib}mb`, or start more nodes",
             wanted.copies
         );
         reply.obstacles.push(text);
@@ -253,7 +286,7 @@ fn limit_databases(
 ) {
     if count > spec.databases {
         let text = format!(
-            "the cluster was founded with {} databases: for more, restore a backup into a new one",
+            "the cluster was created with {} databases: for more, restore a backup into a new one",
             spec.databases
         );
         return reply.obstacles.push(text);
@@ -275,9 +308,6 @@ fn limit_databases(
             ),
         });
     }
-    if count != present {
-        reply.steps.push(format!("clients may use {count} databases instead of {present}"));
-    }
 }
 
 /// All shards together may have so many bytes of data. `is_named`: by a plan's name, which alone evicts nothing.
@@ -288,9 +318,6 @@ fn limit_data(
     is_named: bool,
     reply: &mut SetPlanReply,
 ) {
-    if is_named && bytes != ClusterSettings::of(spec).maxmemory {
-        reply.steps.push(format!("the data may take {} MiB", bytes >> 20));
-    }
     // Each shard has an equal part.
     let shards = &view.topology.shards;
     let largest = shards.iter().map(|shard| size(view, shard)).max().unwrap_or(0);
@@ -353,10 +380,24 @@ mod tests {
     }
 
     #[test]
+    fn a_running_node_is_removed_once_its_drain_is_done() {
+        let mut view = with_spare("a");
+        let refusal = |view: &ClusterView, node| removal(ms(1000), view, NodeId(node)).err();
+        assert!(refusal(&view, 4).unwrap().contains("drain it first"));
+        duty(&mut view, 3, NodeDuty::Drained);
+        duty(&mut view, 4, NodeDuty::Drained);
+        assert!(refusal(&view, 3).unwrap().contains("still has replicas"));
+        assert_eq!(refusal(&view, 4), None);
+    }
+
+    #[test]
     fn a_restart_does_not_end_a_drain() {
         let mut view = with_spare("a");
         duty(&mut view, 3, NodeDuty::Drained);
         assert!(drain(&view, NodeId(3), NodeDuty::Restarts).obstacles[0].contains("--cancel"));
+        // Also when its last replica has left.
+        duty(&mut view, 4, NodeDuty::Drained);
+        assert!(is_drained(&view, NodeId(4)));
     }
 
     #[test]
@@ -375,7 +416,7 @@ mod tests {
         topology_mut(&mut view).shards[0].replicas.truncate(1);
         topology_mut(&mut view).nodes.truncate(1);
         let reply = drain(&view, NodeId(1), NodeDuty::Restarts);
-        assert!(reply.obstacles[0].contains("no other copy"), "{reply:?}");
+        assert!(reply.obstacles[0].contains("no other replica"), "{reply:?}");
         let reply = drain(&view, NodeId(1), NodeDuty::Drained);
         assert!(reply.obstacles[0].contains("no spare node"), "{reply:?}");
     }
@@ -384,7 +425,7 @@ mod tests {
     fn a_drained_node_costs_no_zone() {
         let view = with_spare("c");
         let reply = drain(&view, NodeId(3), NodeDuty::Drained);
-        assert_eq!(reply.steps, ["shard 1: its copy moves to node 4"]);
+        assert_eq!(reply.steps, ["shard 1: its replica moves to node 4"]);
         let reply = drain(&view, NodeId(2), NodeDuty::Drained);
         assert!(reply.obstacles[0].contains("start a node in zone b"), "{reply:?}");
     }
@@ -398,11 +439,11 @@ mod tests {
         };
         assert!(copies(&view, 5).obstacles[0].contains("4 are up"));
         assert!(copies(&view, 4).obstacles[0].contains("1, 2, 3 or 5"));
-        assert!(copies(&view, 1).steps[0].contains("lost with it"));
-        assert_eq!(copies(&view, 3), SetPlanReply::default());
+        assert!(copies(&view, 1).steps[1].contains("lost with it"));
+        assert!(copies(&view, 3).steps[0].starts_with("nothing changes"));
         topology_mut(&mut view).spec.as_mut().unwrap().replicas = 1;
         topology_mut(&mut view).shards[0].replicas.truncate(1);
-        assert_eq!(copies(&view, 3).steps[0], "shard 1: another copy is made on node 4");
+        assert_eq!(copies(&view, 3).steps[1], "shard 1: another replica is made on node 4");
     }
 
     #[test]
@@ -456,11 +497,11 @@ mod tests {
         let memory = |view: &ClusterView, mib: u64| {
             plan(view, &SetPlanRequest { memory_bytes: mib << 20, ..Default::default() })
         };
-        assert_eq!(memory(&view, 500), SetPlanReply::default());
+        assert!(memory(&view, 500).obstacles.is_empty());
         assert!(memory(&view, 700).obstacles[0].contains("can bear 600 MiB"));
         assert!(memory(&view, 50).obstacles[0].contains("refuse writes"));
         let settings = [("maxmemory-policy".to_owned(), "allkeys-lru".to_owned())].into();
         topology_mut(&mut view).spec = Some(v1::ClusterSpec { settings, ..Default::default() });
-        assert!(memory(&view, 50).steps[0].contains("evicted"));
+        assert!(memory(&view, 50).steps[1].contains("evicted"));
     }
 }

@@ -15,6 +15,7 @@ use holdfast_proto::v1;
 use holdfast_proto::v1::{NodeDuty, ReplicaRole};
 
 use super::crowding::{Crowding, keeps_zones};
+use super::drains::Drains;
 use super::metadata::Command;
 use super::metadata::command::{
     AddReserve, DropReserve, GiveUpPlace, RecordEvent, ReturnPlace, SetDuty, TakePlace,
@@ -67,6 +68,7 @@ pub struct Copies {
     archive_waits: BTreeMap<RaftId, (u64, Duration)>,
     pub(super) learning: sites::Learning,
     pub(super) roll_calls: RollCalls,
+    drains: Drains,
 }
 
 /// Why a shard's copies are not as they should be.
@@ -123,6 +125,10 @@ impl Copies {
 
     /// The changes that are due.
     pub fn next(&mut self, now: Duration, view: &ClusterView) -> Vec<Command> {
+        let renewals = self.drains.renewals(&view.topology);
+        if !renewals.is_empty() {
+            return renewals;
+        }
         let settings = view.topology.settings();
         let crowding = Crowding::of(&view.topology);
         self.look(now, view, &crowding);

@@ -24,6 +24,7 @@ pub mod clocks;
 pub mod copies;
 pub mod crowding;
 pub mod detector;
+mod drains;
 pub mod election;
 pub mod entrance;
 pub mod group;

@@ -2,11 +2,12 @@
 //!
 //! No name is recorded: a plan is its copies and its settings, each of which may also be changed alone.
 
-use holdfast_proto::parameters::ClusterSettings;
+use holdfast_proto::parameters::{self, ClusterSettings};
 use holdfast_proto::v1;
 
 use super::memory;
 use super::metadata::command::{Command, SetPlan, SetSettings};
+use super::metadata::copies::mode_name;
 
 const GIB: u64 = 1 << 30;
 
@@ -63,12 +64,6 @@ impl Named {
         }
         settings
     }
-
-    /// What becomes of the backups, for people.
-    pub(super) fn backups_text(&self) -> String {
-        let kept = kept_text(Some(self.backup_days));
-        format!("backups: {kept}; those that nothing keeps are removed after the next one")
-    }
 }
 
 /// Days of which scheduled backups are kept. 0: only the latest day, and no log; `None`: none are made.
@@ -93,6 +88,16 @@ pub fn kept_text(days: Option<u64>) -> String {
     }
 }
 
+/// A value of `maxmemory` for people; it is not rounded.
+pub fn memory_text(bytes: u64) -> String {
+    match bytes {
+        0 => "no limit".to_owned(),
+        _ if bytes.is_multiple_of(GIB) => format!("{} GiB", bytes / GIB),
+        _ if bytes.is_multiple_of(1 << 20) => format!("{} MiB", bytes >> 20),
+        _ => format!("{bytes} bytes"),
+    }
+}
+
 /// An order with all that its name stands for. What is 0 stays as it is.
 #[derive(Debug)]
 pub struct Wanted {
@@ -112,7 +117,10 @@ impl Wanted {
         let mut wanted = Self { named, copies, memory_bytes, databases, persistence };
         let Some(plan) = named else { return Ok(wanted) };
         if ![0, plan.copies].contains(&copies) {
-            return Err(format!("the plan {} has {} copies, not {copies}", plan.name, plan.copies));
+            return Err(format!(
+                "the plan {} has {} replicas, not {copies}",
+                plan.name, plan.copies
+            ));
         }
         wanted.copies = plan.copies;
         if memory_bytes == 0 {
@@ -126,6 +134,43 @@ impl Wanted {
                 if plan.databases == 0 { founded } else { founded.min(plan.databases) };
         }
         Ok(wanted)
+    }
+
+    /// A line for each thing that it changes, with the value before and after.
+    pub(super) fn changes(&self, spec: &v1::ClusterSpec) -> Vec<String> {
+        let present = ClusterSettings::of(spec);
+        let mut lines = Vec::new();
+        let mut compare = |what: &str, old: String, new: String| {
+            if old != new {
+                lines.push(format!("{what}: from {old} to {new}"));
+            }
+        };
+        if self.copies != 0 {
+            compare("replicas of each shard", spec.replicas.to_string(), self.copies.to_string());
+        }
+        if self.memory_bytes != 0 {
+            compare("maxmemory", memory_text(present.maxmemory), memory_text(self.memory_bytes));
+        }
+        if self.databases != 0 {
+            let old = spec.databases_for_clients(&present);
+            compare("databases", old.to_string(), self.databases.to_string());
+        }
+        if self.persistence != v1::PersistenceMode::Unspecified {
+            let [old, new] = [spec.persistence(), self.persistence].map(mode_name);
+            compare("persistence", old.to_owned(), new.to_owned());
+        }
+        let mut keeps_fewer = false;
+        for (name, new) in self.named.map(|plan| plan.backups(&present)).unwrap_or_default() {
+            let default = parameters::lookup(name).map_or("", |parameter| parameter.default);
+            let old = spec.settings.get(name).map_or(default, String::as_str);
+            keeps_fewer |= name.starts_with("backup-keep")
+                && new.parse::<u64>().ok() < old.parse::<u64>().ok();
+            compare(name, if old.is_empty() { "off" } else { old }.to_owned(), new);
+        }
+        if keeps_fewer {
+            lines.push("older backups are deleted after the next one".to_owned());
+        }
+        lines
     }
 
     /// What makes it so. Each may be repeated: an order that was cut short is given again.
@@ -232,6 +277,27 @@ mod tests {
     }
 
     #[test]
+    fn a_preview_names_each_change_with_the_value_before_and_after() {
+        let mut view = cluster();
+        let changes = |view: &ClusterView, order| checks::plan(view, &order).steps;
+        let persistence = v1::PersistenceMode::Rdb.into();
+        assert_eq!(
+            changes(&view, v1::SetPlanRequest { persistence, ..named("business") })[..5],
+            [
+                "replicas of each shard: from 3 to 2",
+                "maxmemory: from no limit to 16 GiB",
+                "persistence: from aof-everysec to rdb",
+                "backup-keep-days: from 7 to 3",
+                "older backups are deleted after the next one",
+            ]
+        );
+        set(&mut view, "maxmemory", &GIB.to_string());
+        let memory = |memory_bytes| v1::SetPlanRequest { memory_bytes, ..Default::default() };
+        assert_eq!(changes(&view, memory(8 << 20)), ["maxmemory: from 1 GiB to 8 MiB"]);
+        assert!(changes(&view, memory(GIB))[0].starts_with("nothing changes"));
+    }
+
+    #[test]
     fn a_plan_that_would_cost_keys_is_refused() {
         let mut view = cluster();
         let obstacles = |view: &ClusterView, order| checks::plan(view, &order).obstacles.join("; ");
@@ -253,7 +319,7 @@ mod tests {
         assert!(obstacles(&view, evicting()).contains("does not say"));
         let databases = |databases| v1::SetPlanRequest { databases, ..Default::default() };
         assert_eq!(obstacles(&view, databases(16)), "");
-        assert!(obstacles(&view, databases(17)).contains("founded with 16"));
+        assert!(obstacles(&view, databases(17)).contains("created with 16"));
     }
 
     #[test]

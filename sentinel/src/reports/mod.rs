@@ -17,7 +17,7 @@ mod slowlog;
 mod status;
 
 pub use access::{credentials, groups, operators};
-pub use backups::backups;
+pub use backups::{backups, schedule};
 pub use connection::{UNKNOWN_PASSWORD, known_password, percent_encode, uris};
 pub use events::{event, hand_over, named_event};
 pub use settings::{accounts, parameters, users};

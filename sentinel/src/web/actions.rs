@@ -23,9 +23,10 @@ use serde_json::json as object;
 use super::Desk;
 use super::admission::Caller;
 use super::answer::{Answer, Body, Problem, json};
-use super::{errands, jobs, reads, resharding, resizing};
+use super::{backups, errands, jobs, reads, resharding, resizing};
+use crate::core::checks;
 use crate::core::metadata::access::{self, permit, role};
-use crate::reports;
+use crate::{input, reports};
 
 const HOUR_MS: u64 = 3_600_000;
 
@@ -34,6 +35,8 @@ pub(super) fn for_dba_operators() -> Router<Arc<Desk>> {
         .route("/failovers", post(failover))
         .route("/restarts", post(restart))
         .route("/backups", post(back_up))
+        .route("/backups/{id}", delete(backups::delete))
+        .route("/log-searches", post(backups::search))
         .route("/resharding", patch(resharding::change).delete(resharding::abort))
         .route("/parameters", post(set_parameters))
         .route("/slowlog", delete(reset_slowlog))
@@ -56,6 +59,11 @@ pub(super) fn for_cluster_admins() -> Router<Arc<Desk>> {
 
 pub(super) fn acting(desk: &Desk, caller: &Caller) -> SentinelClient {
     desk.sentinels.acting_for(&caller.name)
+}
+
+/// `?force=1`: the operator has read the warning that came with status 428.
+pub(super) fn is_forced(query: Option<&str>) -> Result<bool, Problem> {
+    Ok(reads::number(query, "force")? == Some(1))
 }
 
 pub(super) fn done() -> Answer {
@@ -119,14 +127,17 @@ async fn set_parameters(
     Extension(caller): Extension<Caller>,
     Extension(peer): Extension<SocketAddr>,
     RawQuery(query): RawQuery,
-    Body(changes): Body<BTreeMap<String, String>>,
+    Body(mut changes): Body<BTreeMap<String, String>>,
 ) -> Answer {
     if changes.keys().any(|name| name.eq_ignore_ascii_case(placement::SETTING)) {
         let text =
             "rules of co-location are changed by `holdfast colocation`, which looks for keys first";
         return Err(Problem::bad(text));
     }
-    if reads::number(query.as_deref(), "force")? != Some(1) {
+    for (name, value) in &mut changes {
+        *value = input::setting(name, value).map_err(Problem::bad)?;
+    }
+    if !is_forced(query.as_deref())? {
         check_allow_list(&changes, peer.ip().to_canonical())?;
     }
     acting(&desk, &caller).set_settings(changes).await?;
@@ -155,7 +166,15 @@ async fn remove_node(
     State(desk): State<Arc<Desk>>,
     Extension(caller): Extension<Caller>,
     Path(id): Path<u64>,
+    RawQuery(query): RawQuery,
 ) -> Answer {
+    let only = checks::only_replica_on(&desk.group.published().topology, id);
+    if let (Some(shard), false) = (only, is_forced(query.as_deref())?) {
+        let text = format!(
+            "this node has the only replica of shard {shard}: what is not in the backups would be lost"
+        );
+        return Err(Problem(StatusCode::PRECONDITION_REQUIRED, text));
+    }
     acting(&desk, &caller).remove_node(id).await?;
     Ok(jobs::accepted(reports::jobs::PLAN, object!({})))
 }
@@ -170,15 +189,22 @@ struct Rules {
     /// Left out: as it is; a new user is enabled.
     #[serde(default)]
     enabled: Option<bool>,
+    /// Refuses the request if there is such a user.
+    #[serde(default)]
+    new: bool,
 }
 
 async fn set_user(
     State(desk): State<Arc<Desk>>,
     Extension(caller): Extension<Caller>,
     Path(name): Path<String>,
-    Body(Rules { rules, enabled }): Body<Rules>,
+    Body(Rules { rules, enabled, new }): Body<Rules>,
 ) -> Answer {
-    let change = permit(&reads::spec(&desk), &name, &rules, enabled).map_err(Problem::bad)?;
+    let spec = reads::spec(&desk);
+    if new || !input::is_user(&spec, &name) {
+        input::check_new_user(&spec, &name).map_err(Problem::bad)?;
+    }
+    let change = permit(&spec, &name, &rules, enabled).map_err(Problem::bad)?;
     acting(&desk, &caller).change_users(vec![change]).await?;
     done()
 }
@@ -222,15 +248,12 @@ async fn rotate(
 #[serde(deny_unknown_fields)]
 struct NewCredential {
     name: String,
-    #[serde(default = "default_user")]
-    user: String,
+    /// Left out: see [`input::credential_user`].
+    #[serde(default)]
+    user: Option<String>,
     /// Left out or 0: it has no end.
     #[serde(default)]
     hours: u64,
-}
-
-fn default_user() -> String {
-    "default".to_owned()
 }
 
 async fn create_credential(
@@ -238,6 +261,8 @@ async fn create_credential(
     Extension(caller): Extension<Caller>,
     Body(NewCredential { name, user, hours }): Body<NewCredential>,
 ) -> Answer {
+    let user = input::credential_user(&reads::spec(&desk), &name, user.as_deref())
+        .map_err(Problem::bad)?;
     let password = secret();
     let credential = Credential {
         name: name.clone(),
@@ -267,17 +292,20 @@ struct Group {
     rules: Option<String>,
     add: Vec<String>,
     remove: Vec<String>,
+    /// Refuses the request if there is such a group.
+    new: bool,
 }
 
 async fn change_group(
     State(desk): State<Arc<Desk>>,
     Extension(caller): Extension<Caller>,
     Path(name): Path<String>,
-    Body(Group { rules, add, remove }): Body<Group>,
+    Body(Group { rules, add, remove, new }): Body<Group>,
 ) -> Answer {
-    acting(&desk, &caller)
-        .change_access(Step::ChangeGroup(GroupChange { name, rules, add, remove }))
-        .await?;
+    let spec = reads::spec(&desk);
+    let [add, remove] = [add, remove].map(|typed| input::user_names(&spec, &typed));
+    let change = GroupChange { name, rules, add, remove, is_new: new };
+    acting(&desk, &caller).change_access(Step::ChangeGroup(change)).await?;
     done()
 }
 

@@ -78,7 +78,9 @@ impl<T: DeserializeOwned + Send, S: Sync, const BYTES_MAX: usize> FromRequest<S>
 
     async fn from_request(request: Request, _: &S) -> Result<Self, Problem> {
         let body = read(request.into_body(), BYTES_MAX).await?;
-        serde_json::from_slice(&body).map(Self).map_err(|error| Problem::bad(error.to_string()))
+        let wrong =
+            |error| Problem::bad(format!("the body is not the JSON expected here: {error}"));
+        serde_json::from_slice(&body).map(Self).map_err(wrong)
     }
 }
 

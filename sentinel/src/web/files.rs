@@ -15,7 +15,7 @@ macro_rules! file {
 
 const MODULE: &str = "text/javascript; charset=utf-8";
 
-const FILES: [(&str, &str, &[u8]); 16] = [
+const FILES: [(&str, &str, &[u8]); 18] = [
     file!("/", "text/html; charset=utf-8", "index.html"),
     file!("/style.css", "text/css; charset=utf-8", "style.css"),
     file!("/icon.svg", "image/svg+xml", "icon.svg"),
@@ -30,6 +30,8 @@ const FILES: [(&str, &str, &[u8]); 16] = [
     file!("/events.js", MODULE, "events.js"),
     file!("/keys.js", MODULE, "keys.js"),
     file!("/lists.js", MODULE, "lists.js"),
+    file!("/backups.js", MODULE, "backups.js"),
+    file!("/restore.js", MODULE, "restore.js"),
     file!("/access.js", MODULE, "access.js"),
     file!("/preact.js", MODULE, "../../third-party/htm/standalone.module.js"),
 ];

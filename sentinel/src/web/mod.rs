@@ -7,6 +7,7 @@
 mod actions;
 mod admission;
 mod answer;
+mod backups;
 mod budget;
 mod errands;
 mod figures;
@@ -54,6 +55,8 @@ pub(crate) struct Desk {
     asking_access: tokio::sync::Mutex<()>,
     /// Opens the proxies' admin ports.
     token: String,
+    /// Opens the nodes' control ports.
+    secret: bytes::Bytes,
     mtls: Mtls,
     /// Browsers do not tell clusters on one host apart by their ports.
     cookie: String,
@@ -134,6 +137,7 @@ pub(crate) fn start(
         settling: tokio::sync::Mutex::default(),
         asking_access: tokio::sync::Mutex::default(),
         token: internal::token(secret),
+        secret: secret.to_vec().into(),
         cookie: format!("holdfast-{}", &to_hex(&config.cluster_id.0)[..8]),
         tls: tls.is_some(),
         other_dashboards: config.other_dashboards(dashboard),

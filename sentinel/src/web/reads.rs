@@ -35,7 +35,8 @@ pub(super) fn for_viewers() -> Router<Arc<Desk>> {
         .route("/keyslot", get(super::keys::slot))
         .route("/slowlog", get(slowlog))
         .route("/parameters", get(parameters))
-        .route("/backups", get(backups))
+        .route("/backups", get(super::backups::list))
+        .route("/backups/schedule", get(super::backups::schedule))
         .route("/jobs", get(super::jobs::list))
         .route("/jobs/{id}", get(super::jobs::one))
 }
@@ -50,6 +51,7 @@ pub(super) fn for_dba_operators() -> Router<Arc<Desk>> {
         .route("/operators", get(operators))
         .route("/groups", get(groups))
         .route("/bigkeys", get(super::keys::largest))
+        .route("/backups/{id}/rdb", get(super::backups::download))
 }
 
 async fn me(State(desk): State<Arc<Desk>>, Extension(caller): Extension<Caller>) -> Answer {
@@ -134,10 +136,6 @@ async fn parameters(State(desk): State<Arc<Desk>>) -> Answer {
     Ok(json(&reports::parameters(&spec(&desk))))
 }
 
-async fn backups(State(desk): State<Arc<Desk>>) -> Answer {
-    Ok(json(&reports::backups(&desk.sentinels.backups().await?)))
-}
-
 async fn users(State(desk): State<Arc<Desk>>) -> Answer {
     Ok(json(&reports::users(&spec(&desk))))
 }
@@ -154,11 +152,14 @@ async fn credentials(State(desk): State<Arc<Desk>>) -> Answer {
     Ok(json(&reports::credentials(&desk.access().await?, &spec(&desk))))
 }
 
-/// How clients connect. The password is there as long as it is known: of one that a client set, only the hash is.
-async fn connection(State(desk): State<Arc<Desk>>) -> Answer {
+/// How clients connect. The password of `default` opens everything, so it is only shown to those who may change users
+/// anyway, and only as long as it is known: of one that a client set, only the hash is.
+async fn connection(State(desk): State<Arc<Desk>>, Extension(caller): Extension<Caller>) -> Answer {
     let topology = desk.group.published().topology;
     let spec = topology.spec.clone().unwrap_or_default();
-    let uris: Vec<String> = reports::uris(&topology, "default", reports::known_password(&spec));
+    let password = reports::known_password(&spec)
+        .filter(|password| password.is_empty() || caller.may(OperatorRole::DbaOperator));
+    let uris: Vec<String> = reports::uris(&topology, "default", password);
     Ok(json(&object!({ "uris": uris })))
 }
 

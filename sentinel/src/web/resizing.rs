@@ -12,6 +12,7 @@ use super::Desk;
 use super::admission::Caller;
 use super::answer::{Answer, Body, Problem, json};
 use super::jobs::accepted;
+use crate::input;
 use crate::reports::jobs;
 
 #[derive(Deserialize)]
@@ -45,9 +46,12 @@ pub(super) async fn set_duty(
 #[serde(deny_unknown_fields, default)]
 pub(super) struct Plan {
     name: String,
-    copies: u32,
+    #[serde(alias = "copies")]
+    replicas: u32,
     databases: u32,
     memory_bytes: u64,
+    /// The same as people write it: `8gb`.
+    memory: Option<String>,
     persistence: String,
     dry_run: bool,
 }
@@ -55,8 +59,12 @@ pub(super) struct Plan {
 pub(super) async fn set_plan(
     State(desk): State<Arc<Desk>>,
     Extension(caller): Extension<Caller>,
-    Body(Plan { name, copies, databases, memory_bytes, persistence, dry_run }): Body<Plan>,
+    Body(Plan { name, replicas, databases, memory_bytes, memory, persistence, dry_run }): Body<
+        Plan,
+    >,
 ) -> Answer {
+    let memory = memory.unwrap_or_else(|| memory_bytes.to_string());
+    let memory_bytes = input::memory_limit(&memory).map_err(Problem::bad)?;
     let mode = match persistence.as_str() {
         "" => PersistenceMode::Unspecified,
         "none" => PersistenceMode::None,
@@ -67,7 +75,7 @@ pub(super) async fn set_plan(
     };
     let plan = SetPlanRequest {
         name,
-        copies,
+        copies: replicas,
         databases,
         memory_bytes,
         persistence: mode.into(),

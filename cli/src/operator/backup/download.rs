@@ -4,10 +4,9 @@ use super::source::Source;
 use super::state::State;
 use crate::cluster::ClusterArgs;
 use crate::output::say;
-use anyhow::{Context, bail, ensure};
-use holdfast_engine::rdb::{FileItem, FileWriter};
+use anyhow::{Context, ensure};
+use holdfast_backup::export::RdbFile;
 use indicatif::{HumanBytes, HumanCount};
-use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::Seek;
 use std::path::{Path, PathBuf};
@@ -73,21 +72,8 @@ fn file_name(state: &State) -> String {
 }
 
 fn write(source: &Source, state: &State, file: File) -> anyhow::Result<u64> {
-    let mut writer = FileWriter::new(file, state.at_ms);
-    // Every shard has all of them.
-    let mut libraries = BTreeSet::new();
-    let keys = state.read(source, "writing", |item| {
-        match item {
-            FileItem::Key(key) => writer.key(&key)?,
-            FileItem::Library(code) if libraries.contains(&code) => {}
-            FileItem::Library(code) => {
-                writer.library(&code)?;
-                libraries.insert(code);
-            }
-            FileItem::Unsupported(found) => bail!("{}", found.what),
-        }
-        Ok(())
-    })?;
-    writer.finish()?.sync_all()?;
+    let mut file = RdbFile::new(file, state.at_ms);
+    let keys = state.read(source, "writing", |item| file.add(item))?;
+    file.finish()?.sync_all()?;
     Ok(keys)
 }

@@ -4,7 +4,8 @@ use super::source::Source;
 use crate::cluster::ClusterArgs;
 use crate::operator::table;
 use crate::output::say;
-use anyhow::{bail, ensure};
+use anyhow::bail;
+use holdfast_backup::deletion::{self, Deleted, NotDeleted};
 use holdfast_backup::retention::pin_name;
 use holdfast_backup::{BackupError, Manifest, ShardPart};
 use holdfast_sentinel::core::metadata::state::date_and_time;
@@ -123,27 +124,21 @@ pub(super) async fn delete(
     cluster: &ClusterArgs,
 ) -> anyhow::Result<()> {
     let backups = source.all().await?;
-    let Some((cluster_id, _, manifest)) = backups.iter().find(|(_, other, _)| other == id) else {
+    let Some((cluster_id, ..)) = backups.iter().find(|(_, other, _)| other == id) else {
         bail!("there is no backup {id} in {}", source.store.url());
     };
-    let finished = |cluster: &str| {
-        backups.iter().filter(|(of, _, manifest)| of == cluster && manifest.is_ok()).count()
-    };
-    if manifest.is_ok() && finished(cluster_id) == 1 && !force {
-        bail!("{id} is the only finished backup of its cluster; --force deletes it all the same");
-    }
-    if let Err(error @ BackupError::Damaged { .. }) = manifest {
-        ensure!(force, "{error}; a newer build may understand it. --force deletes it all the same");
-    }
-    let pinned = source.store.holds(cluster_id, id).await?.pinned;
-    ensure!(!pinned || force, "{id} is pinned; --force deletes it all the same");
-    let freed = source.store.delete_backup(cluster_id, id).await?;
+    let Deleted { freed_bytes: freed, was_newest } =
+        match deletion::delete(&source.store, cluster_id, id, force).await {
+            Err(NotDeleted::Protected(reason)) => {
+                bail!("{reason}; --force deletes it all the same")
+            }
+            deleted => deleted?,
+        };
     if cluster.json {
         say!("{}", serde_json::json!({ "id": id, "deleted": true, "freed_bytes": freed }));
     } else {
         say!("backup {id} deleted, {} freed", HumanBytes(freed));
-        let is_later = |other: &str| other > id;
-        if manifest.is_ok() && !backups.iter().any(|it| it.0 == *cluster_id && is_later(&it.1)) {
+        if was_newest {
             say!(
                 "It was the last one. If its cluster runs, `holdfast backup create` makes another; until then a check may find it missing."
             );

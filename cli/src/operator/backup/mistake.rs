@@ -1,11 +1,11 @@
 //! The command that is to be undone, and where each shard has its part of it.
 
 use super::past::Past;
-use super::record::Command;
 use super::source::Source;
 use anyhow::Context;
 use holdfast_backup::Manifest;
 use holdfast_backup::archive::Part;
+use holdfast_backup::search::Command;
 use holdfast_engine::replay::{Record, records};
 use holdfast_proto::ids::WorkerId;
 use std::collections::BTreeMap;
@@ -146,8 +146,32 @@ fn visit(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::operator::backup::record::tests::{body, record};
     use holdfast_backup::ShardPart;
+    use holdfast_proto::frame::{RecordHeader, RecordOp};
+    use holdfast_proto::resp::encode;
+    use holdfast_proto::slot::Slot;
+
+    fn body(command: &str) -> Vec<u8> {
+        let (mut body, words) = (Vec::new(), command.split(' ').map(str::as_bytes));
+        encode::command(&mut body, words.collect::<Vec<_>>().into_iter());
+        body
+    }
+
+    fn record(worker: u64, number: u32, body: &[u8]) -> Record<'_> {
+        let header = RecordHeader {
+            op: RecordOp::Command,
+            flags: 0,
+            db: 0,
+            slot: Slot::default(),
+            worker: WorkerId(worker),
+            seq: 1,
+            first_unacked: 1,
+            after: None,
+            tag: 0,
+            body_len: body.len() as u32,
+        };
+        Record { number, header, body }
+    }
 
     /// Record 1 of entry 70 of shard 2, and entries from 1 on of shard 1: moment, worker, command.
     fn mistake(command: &str, others: &[(u64, u64, &str)]) -> Mistake {

@@ -7,7 +7,6 @@ mod list;
 mod log;
 mod mistake;
 mod past;
-mod record;
 mod schedule;
 pub(super) mod snapshot;
 pub(super) mod source;

@@ -10,6 +10,7 @@ use holdfast_backup::retention::{self, Keep};
 use holdfast_proto::parameters::ClusterSettings;
 use holdfast_proto::v1::BackupStatus;
 use holdfast_sentinel::core::metadata::state::date_and_time;
+use holdfast_sentinel::{input, reports};
 use indicatif::HumanBytes;
 use std::collections::BTreeMap;
 
@@ -29,25 +30,25 @@ pub(crate) struct ScheduleArgs {
 }
 
 impl ScheduleArgs {
-    fn settings(&self) -> BTreeMap<String, String> {
-        let schedule = self.schedule.as_ref().map(|text| match text.as_str() {
-            "off" => String::new(),
-            text => text.to_owned(),
-        });
+    fn settings(&self) -> anyhow::Result<BTreeMap<String, String>> {
         let number = |number: Option<u64>| number.map(|number| number.to_string());
         let given = [
-            ("backup-schedule", schedule),
+            ("backup-schedule", self.schedule.clone()),
             ("backup-keep-days", number(self.keep_days)),
             ("backup-keep-weeks", number(self.keep_weeks)),
             ("backup-keep-months", number(self.keep_months)),
         ];
-        given.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))).collect()
+        let read = |(name, typed): (&str, Option<String>)| {
+            let value = input::setting(name, &typed?).map_err(anyhow::Error::msg);
+            Some(value.map(|value| (name.to_owned(), value)))
+        };
+        given.into_iter().filter_map(read).collect()
     }
 }
 
 pub(super) async fn run(args: &ScheduleArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
     let access = cluster.access()?;
-    let changes = args.settings();
+    let changes = args.settings()?;
     if !changes.is_empty() {
         access.set_settings(changes).await?;
     }
@@ -93,16 +94,7 @@ async fn show(access: &ClusterAccess, cluster: &ClusterArgs) -> anyhow::Result<(
     let (days, weeks, months) =
         (settings.backup_keep_days, settings.backup_keep_weeks, settings.backup_keep_months);
     if cluster.json {
-        let value = serde_json::json!({
-            "schedule": schedule,
-            "keep_days": days,
-            "keep_weeks": weeks,
-            "keep_months": months,
-            "has_store": status.backups.is_some(),
-            "last_ms": status.backups.as_ref().map(|backups| backups.last_ms),
-            "next_ms": status.backups.as_ref().map(|backups| backups.next_ms),
-        });
-        say!("{value}");
+        say!("{}", reports::schedule(&settings, status.backups.as_ref()));
         return Ok(());
     }
     say!("daily at   {}", if schedule.is_empty() { "no time" } else { &schedule });

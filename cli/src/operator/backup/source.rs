@@ -1,10 +1,10 @@
 //! Where the operator's commands find backups, and how they read one.
 
 use crate::cluster::ClusterArgs;
-use anyhow::{Context, anyhow, bail, ensure};
-use holdfast_backup::rebuild::Vault;
-use holdfast_backup::{BackupError, KeyRing, Manifest, Store, StoreConfig, retention, transfer};
-use holdfast_engine::rdb::{self, FileItem, FileReader};
+use anyhow::{Context, bail, ensure};
+use holdfast_backup::rebuild::{Objects, Vault};
+use holdfast_backup::{BackupError, KeyRing, Manifest, Store, StoreConfig, export, retention};
+use holdfast_engine::rdb::FileItem;
 use indicatif::ProgressBar;
 use std::path::PathBuf;
 use tokio::runtime::Handle;
@@ -176,25 +176,17 @@ impl Source {
         &self,
         manifest: &Manifest,
         bar: &ProgressBar,
-        mut take: impl FnMut(FileItem) -> anyhow::Result<()>,
+        take: impl FnMut(FileItem) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
-        let keys = KeyRing::load(&self.key_file)?;
-        for part in &manifest.shards {
-            let name = manifest.object_name(part);
-            let opened = Handle::current().block_on(transfer::open(&self.store, &keys, &name))?;
-            let mut count = 0;
-            let read = |error: rdb::Error| match error {
-                // It has the name already.
-                rdb::Error::Io(error) => anyhow!(error),
-                error => anyhow!("{name}: {error}"),
-            };
-            let mut reader = FileReader::open(bar.wrap_read(opened)).map_err(read)?;
-            while let Some(item) = reader.next_item().map_err(read)? {
-                count += u64::from(matches!(item, FileItem::Key(_)));
-                take(item)?;
-            }
-            ensure!(count == part.keys, "{name} has {count} keys, the manifest says {}", part.keys);
-        }
-        Ok(())
+        export::read(&WithProgress(self.vault()?, bar), manifest, take)
+    }
+}
+
+/// Counts the bytes that are read.
+struct WithProgress<'a>(Vault, &'a ProgressBar);
+
+impl Objects for WithProgress<'_> {
+    fn open(&self, name: &str) -> anyhow::Result<Box<dyn std::io::Read + '_>> {
+        Ok(Box::new(self.1.wrap_read(self.0.open(name)?)))
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 
-use holdfast_proto::acl::{self, User};
+use holdfast_proto::acl::{self, RuleError, User};
 use holdfast_proto::v1;
 use holdfast_proto::v1::access_change::Step;
 
@@ -15,7 +15,7 @@ use super::{Rejection, groups};
 
 const DEFAULT_USER: &str = "default";
 /// Of the credentials that a rotation makes of the former passwords.
-const OLD: &str = "old-";
+pub(super) const OLD: &str = "old-";
 
 /// The record itself. Tags are part of the disk format.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -78,7 +78,14 @@ impl Access {
 
     /// Passwords from before rotations.
     pub(super) fn former(&self) -> impl Iterator<Item = &v1::Credential> {
-        self.credentials.iter().filter(|it| it.expires_ms != 0 && it.name.starts_with(OLD))
+        // An operator may have called one `old-shop`.
+        let is_generated = |name: &str| {
+            let numbers = name.strip_prefix(OLD).and_then(|rest| rest.split_once('-'));
+            numbers.is_some_and(|(time, number)| {
+                [time, number].iter().all(|it| it.parse::<u64>().is_ok())
+            })
+        };
+        self.credentials.iter().filter(move |it| it.expires_ms != 0 && is_generated(&it.name))
     }
 
     /// Refuses a change that leaves a user nothing but passwords from before a rotation: it would be locked out later.
@@ -310,7 +317,9 @@ pub(super) fn check_room(
         _ => return Ok(()),
     };
     if user.len() + spec.users.get(user).map_or(0, String::len) + ROOM_BYTES > USER_LEN_MAX {
-        return Err(invalid(format!("user '{user}' has no room for another password")));
+        return Err(invalid(format!(
+            "user '{user}' has too many passwords and rules for another password"
+        )));
     }
     Ok(())
 }
@@ -387,9 +396,17 @@ pub fn permit(
         let others = ["nopass", "resetpass", "reset", "on", "off"];
         if word.starts_with(['>', '<', '#', '!']) || others.contains(&word.to_lowercase().as_str())
         {
-            return Err(format!("'{word}' is no permission"));
+            return Err(format!(
+                "'{word}' is not a permission: passwords and on/off are set separately"
+            ));
         }
-        user.apply(word).map_err(|error| format!("'{word}': {error}"))?;
+        user.apply(word).map_err(|error| match error {
+            RuleError::Syntax => format!(
+                "'{word}' is not a rule: write ~keys, &channels, +command, -command or +@category, with spaces between them"
+            ),
+            RuleError::UnknownCommand => format!("'{word}' names no command or category"),
+            error => format!("'{word}': {error}"),
+        })?;
     }
     user.enabled = enabled;
     let expected = spec.users.get(name).cloned().unwrap_or_default();
@@ -475,14 +492,14 @@ fn remove<T>(list: &mut Vec<T>, which: impl Fn(&T) -> bool) -> Option<T> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::super::command::{Command, Found, LogRecord};
     use super::super::{Metadata, Outcome};
     use super::*;
 
-    const DAY_MS: u64 = 86_400_000;
+    pub(crate) const DAY_MS: u64 = 86_400_000;
 
-    fn cluster(password: &str) -> Metadata {
+    pub(crate) fn cluster(password: &str) -> Metadata {
         let spec = v1::ClusterSpec {
             shards: 1,
             replicas: 1,
@@ -496,18 +513,22 @@ mod tests {
         state
     }
 
-    fn change(state: &mut Metadata, time_ms: u64, step: Step) -> Result<Outcome, Rejection> {
+    pub(crate) fn change(
+        state: &mut Metadata,
+        time_ms: u64,
+        step: Step,
+    ) -> Result<Outcome, Rejection> {
         let command = Some(Command::ChangeAccess(v1::AccessChange { step: Some(step) }));
         state.apply(&LogRecord { time_ms, command, author: "ann".to_owned() })
     }
 
     /// Does somebody get in as this user with the password?
-    fn gets_in(state: &Metadata, user: &str, password: &str) -> bool {
+    pub(crate) fn gets_in(state: &Metadata, user: &str, password: &str) -> bool {
         let spec = state.topology().unwrap().spec.as_ref().unwrap();
         user_of(spec, user).unwrap().accepts(password.as_bytes())
     }
 
-    fn credential(name: &str, password: &str, expires_ms: u64) -> Step {
+    pub(crate) fn credential(name: &str, password: &str, expires_ms: u64) -> Step {
         Step::CreateCredential(v1::Credential {
             name: name.to_owned(),
             user: DEFAULT_USER.to_owned(),
@@ -517,7 +538,7 @@ mod tests {
         })
     }
 
-    fn rotation(password: &str, keep_until_ms: u64) -> Step {
+    pub(crate) fn rotation(password: &str, keep_until_ms: u64) -> Step {
         let (user, password) = (DEFAULT_USER.to_owned(), password.to_owned());
         Step::Rotate(v1::PasswordRotation { user, password, keep_until_ms })
     }
@@ -584,6 +605,8 @@ mod tests {
         for wrong in [">new", "nopass", "+nosuch", "(+get", "#00", "RESET", "off"] {
             assert!(permit(&spec, DEFAULT_USER, wrong, None).is_err(), "{wrong}");
         }
+        let refused = permit(&spec, DEFAULT_USER, "app:*", None).unwrap_err();
+        assert!(refused.contains("'app:*' is not a rule: write ~keys"), "{refused}");
         assert!(delete_user(&spec, DEFAULT_USER).is_err() && delete_user(&spec, "joe").is_err());
         let joe = permit(&spec, "joe", "~* +@all", Some(false)).unwrap();
         assert!(joe.expected.is_empty() && joe.rules.starts_with("off "), "{}", joe.rules);

@@ -24,6 +24,9 @@ pub(super) fn check(groups: &[UserGroup], change: &GroupChange) -> Result<(), St
         return Err(format!("'{user}' cannot be both added and removed"));
     }
     let group = groups.iter().find(|group| group.name == change.name);
+    if change.is_new && group.is_some() {
+        return Err(format!("there is a group '{}' already", change.name));
+    }
     members.extend(group.iter().flat_map(|group| &group.users));
     let rules = change.rules.as_ref().or_else(|| group.map(|group| &group.rules));
     let bytes = members.len().saturating_sub(change.remove.len()) * rules.map_or(0, String::len);
@@ -39,7 +42,7 @@ pub(super) fn change(
     spec: &mut ClusterSpec,
     change: &GroupChange,
 ) -> Result<String, String> {
-    let GroupChange { name, rules, add, remove } = change;
+    let GroupChange { name, rules, add, remove, .. } = change;
     let mut group = match take(groups, name) {
         Err(_) if rules.is_some() => UserGroup { name: name.clone(), ..Default::default() },
         found => found?,
@@ -121,12 +124,22 @@ mod tests {
         let outcome = |patterns: usize, users: usize| {
             let rules = Some((0..patterns).map(|number| format!("~k{number} ")).collect());
             let add = (0..users).map(|number| format!("u{number}")).collect();
-            let wanted = GroupChange { name: "g".to_owned(), rules, add, remove: Vec::new() };
+            let wanted = GroupChange { name: "g".to_owned(), rules, add, ..Default::default() };
             change(&mut Vec::new(), &mut ClusterSpec::default(), &wanted)
         };
         assert!(outcome(2000, 1).unwrap_err().contains("at most 1024 rules"));
         assert!(outcome(500, 9000).unwrap_err().contains("rules together"));
         assert!(outcome(5, 1000).is_ok());
+    }
+
+    #[test]
+    fn a_new_group_does_not_replace_one() {
+        let groups = [UserGroup { name: "g".to_owned(), ..Default::default() }];
+        let is_taken = |(name, is_new): (&str, bool)| {
+            check(&groups, &GroupChange { name: name.to_owned(), is_new, ..Default::default() })
+                .is_ok()
+        };
+        assert_eq!([("g", true), ("g", false), ("h", true)].map(is_taken), [false, true, true]);
     }
 
     #[test]
@@ -136,7 +149,8 @@ mod tests {
         let is_taken = |rule_bytes: usize, add: usize, remove: usize| {
             let rules = Some("~".repeat(rule_bytes));
             let (add, remove) = (users[..add].to_vec(), users[..remove].to_vec());
-            check(&groups, &GroupChange { name: "g".to_owned(), rules, add, remove }).is_ok()
+            check(&groups, &GroupChange { name: "g".to_owned(), rules, add, remove, is_new: false })
+                .is_ok()
         };
         assert!(is_taken(10, 5000, 0) && !is_taken(10, 5000, 5000));
         assert!(!is_taken(16_000, 0, 0) && is_taken(16_000, 0, 4900));

@@ -14,6 +14,7 @@ mod groups;
 mod limits;
 mod nodes;
 pub mod resharding;
+mod rotation;
 pub mod shards;
 pub mod state;
 

@@ -15,15 +15,15 @@ const CHARACTERS_SHOWN: usize = 40;
 
 /// A command as it stands in the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Command {
+pub struct Command {
     /// Whose rights it had, where the log says so.
-    pub(crate) user: Option<String>,
+    pub user: Option<String>,
     args: Vec<Vec<u8>>,
 }
 
 impl Command {
     /// The commands of a record; several of a transaction, none of the shard's own.
-    pub(crate) fn of(record: &Record<'_>) -> Vec<Self> {
+    pub fn of(record: &Record<'_>) -> Vec<Self> {
         match record.header.op {
             _ if record.header.worker == WorkerId::SHARD => Vec::new(),
             RecordOp::Command => Self::parse(record.body).map(|(one, _)| one).into_iter().collect(),
@@ -56,12 +56,12 @@ impl Command {
     }
 
     /// In lower case.
-    pub(crate) fn name(&self) -> String {
+    pub fn name(&self) -> String {
         String::from_utf8_lossy(&self.args[0]).to_ascii_lowercase()
     }
 
     /// Whether it concerns a key that matches the pattern.
-    pub(crate) fn concerns(&self, pattern: &str) -> bool {
+    pub fn concerns(&self, pattern: &str) -> bool {
         if ALL_KEYS.contains(&self.name().as_str()) {
             return true;
         }
@@ -72,7 +72,7 @@ impl Command {
     }
 
     /// Its beginning.
-    pub(crate) fn text(&self) -> String {
+    pub fn text(&self) -> String {
         let show = |arg: &Vec<u8>| {
             let text = String::from_utf8_lossy(arg);
             let mut shown: String = text.escape_debug().take(CHARACTERS_SHOWN).collect();
@@ -91,19 +91,19 @@ impl Command {
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+mod tests {
     use super::*;
     use holdfast_proto::frame::RecordHeader;
     use holdfast_proto::resp::encode;
     use holdfast_proto::slot::Slot;
 
-    pub(crate) fn body(command: &str) -> Vec<u8> {
+    fn body(command: &str) -> Vec<u8> {
         let (mut body, words) = (Vec::new(), command.split(' ').map(str::as_bytes));
         encode::command(&mut body, words.collect::<Vec<_>>().into_iter());
         body
     }
 
-    pub(crate) fn record(worker: u64, number: u32, body: &[u8]) -> Record<'_> {
+    fn record(worker: u64, number: u32, body: &[u8]) -> Record<'_> {
         let header = RecordHeader {
             op: RecordOp::Command,
             flags: 0,
