@@ -7,7 +7,8 @@ import { Topology } from '/topology.js';
 import { Slots } from '/slots.js';
 import { Moves } from '/moves.js';
 import { Events } from '/events.js';
-import { Backups, Settings, SlowLog } from '/lists.js';
+import { Settings, SlowLog } from '/lists.js';
+import { Backups } from '/backups.js';
 import { BigKeys } from '/keys.js';
 import { Access } from '/access.js';
 

@@ -1,10 +1,11 @@
+// @ts-check
 // The backups in the store, and their schedule.
-import { html } from '/preact.js';
-import { call, may, useAnswer } from '/data.js';
-import { Badge, Loaded, Rows, Section, Time, ask, bytes, number, orForce } from '/parts.js';
-import { Restorable, restoreBackup } from '/restore.js';
+import { html } from './preact.js';
+import { call, may, useAnswer } from './data.js';
+import { Badge, Loaded, Rows, Section, Time, ask, bytes, number, orForce } from './parts.js';
+import { Restorable, restoreBackup } from './restore.js';
 
-/** @typedef {import('/restore.js').Cluster} Cluster */
+/** @typedef {import('./restore.js').Cluster} Cluster */
 /**
  * @typedef {object} Backup
  * @property {string} id

@@ -39,13 +39,15 @@ export function span(ms) {
   return `${Math.round(seconds / 86_400)} days`;
 }
 
+// Year first, in this machine's time zone.
+export const localTime = (ms) => new Date(ms).toLocaleString('sv');
+
 // In this machine's time zone; pointing at it shows UTC, which logs are in.
 export function Time({ ms }) {
   if (!ms) return html`<span>–</span>`;
   const date = new Date(ms);
   if (Number.isNaN(date.getTime())) return html`<span>never</span>`;
-  const local = `${date.toLocaleDateString('sv')} ${date.toLocaleTimeString('sv')}`;
-  return html`<time datetime=${date.toISOString()} title=${date.toISOString()}>${local}</time>`;
+  return html`<time datetime=${date.toISOString()} title=${date.toISOString()}>${localTime(ms)}</time>`;
 }
 
 // `kind`: good, warn, bad or none. The text says it too: not everybody sees colours.
@@ -87,10 +89,11 @@ export function Loaded({ answer, children }) {
 let present = () => {};
 
 // Asks before something is done. `run` gets the fields' values; what it returns is shown until it is closed,
-// or is `{ next }`, a further question.
+// or is `{ next }`, a further question. A request that was sent cannot be taken back, so nothing closes the dialog while `run`
+// works, unless it `onlyReads`. A result that is shown `once` is closed by its button alone.
 export const ask = (question) => present(question);
 
-// Shows what an order would do, and asks before it is given.
+// Shows what a request would do, and asks before it is made.
 export async function rehearse(cluster, title, method, path, order) {
   const { steps } = await call(method, path, { ...order, dry_run: true });
   const run = async () => {
@@ -99,6 +102,12 @@ export async function rehearse(cluster, title, method, path, order) {
   };
   return { next: { title, text: steps.length ? steps.map((step) => html`${step}<br />`) : 'Nothing has to move.', action: 'Confirm', run } };
 }
+
+// Makes a request; if the API has a warning about it (428), asks whether to force it. `attempt` gets the query string.
+export const orForce = (title, attempt) => attempt('').catch((error) => {
+  if (error.status !== 428) throw error;
+  return { next: { title, text: `Careful: ${error.message}.`, action: 'Force', danger: true, run: () => attempt('?force=1') } };
+});
 
 // Each question has an element of its own, so that the late end of one cannot touch the next.
 export function Dialog() {
@@ -112,23 +121,32 @@ function Question({ question, closed }) {
   const [state, setState] = useState({ busy: false, error: '', result: null });
   const element = useRef();
   useLayoutEffect(() => element.current.showModal(), []);
-  const close = () => element.current?.close();
+  const isDone = useRef(false);
+  const done = () => {
+    isDone.current = true;
+    element.current?.close();
+  };
+  const isLocked = state.busy ? !question.onlyReads : Boolean(state.result && question.once);
+  // Browsers let a second Escape close a dialog whatever the page says.
+  const onClose = () => (isLocked && !isDone.current ? element.current.showModal() : closed());
   const submit = async (event) => {
     event.preventDefault();
     const values = Object.fromEntries(new FormData(event.target));
+    const blank = question.fields?.find(({ name, required = true, options }) => required && !options && !values[name].trim());
+    if (blank) return setState({ busy: false, error: `${blank.label} is empty.`, result: null });
     setState({ busy: true, error: '', result: null });
     try {
       const result = await question.run(values);
-      if (!element.current?.open) return;
+      if (!element.current) return;
       if (result?.next) present(result.next);
       else if (result) setState({ busy: false, error: '', result });
-      else close();
+      else done();
     } catch (error) {
       setState({ busy: false, error: error.message, result: null });
     }
   };
   return html`
-    <dialog ref=${element} onClose=${closed} aria-labelledby="question">
+    <dialog ref=${element} onCancel=${(event) => isLocked && event.preventDefault()} onClose=${onClose} aria-labelledby="question">
       <form onSubmit=${submit}>
         <h2 id="question">${question.title}</h2>
         ${state.result ?? html`
@@ -137,9 +155,9 @@ function Question({ question, closed }) {
         ${state.error && html`<p class="notice bad" role="alert">${state.error}</p>`}
         <footer>
           ${state.result
-            ? html`<button type="button" class="main" onClick=${close}>Done</button>`
+            ? html`<button type="button" class="main" onClick=${done}>Done</button>`
             : html`
-              <button type="button" onClick=${close}>Cancel</button>
+              <button type="button" disabled=${isLocked} onClick=${done}>Cancel</button>
               <button class=${question.danger ? 'danger' : 'main'} disabled=${state.busy}>${state.busy ? 'Wait …' : question.action}</button>`}
         </footer>
       </form>
@@ -147,12 +165,12 @@ function Question({ question, closed }) {
 }
 
 // `defaultValue`, since a `value` would replace what was typed whenever news of the cluster come.
-function Field({ name, label, help, options, value = '', type = 'text', required = true }) {
+function Field({ name, label, help, options, value = '', type = 'text', required = true, min, step }) {
   const control = options
     ? html`<select name=${name}>${options.map(([key, text]) => html`<option value=${key} selected=${String(key) === String(value)}>${text}</option>`)}</select>`
     : type === 'long'
       ? html`<textarea name=${name} rows="4" spellcheck=${false} required=${required}>${value}</textarea>`
-      : html`<input name=${name} type=${type} defaultValue=${value} required=${required} autocomplete="off" spellcheck=${false} />`;
+      : html`<input name=${name} type=${type} min=${min} step=${step} defaultValue=${value} required=${required} autocomplete="off" spellcheck=${false} />`;
   return html`<label>${label}${control}${help && html`<small>${help}</small>`}</label>`;
 }
 

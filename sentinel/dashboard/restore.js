@@ -1,7 +1,8 @@
+// @ts-check
 // Finds the moment to go back to, and writes the command line that restores it.
-import { html } from '/preact.js';
-import { call, may } from '/data.js';
-import { Secret, Section, Time, ask, localTime } from '/parts.js';
+import { html } from './preact.js';
+import { call, may } from './data.js';
+import { Secret, Section, Time, ask, localTime } from './parts.js';
 
 /**
  * @typedef {object} Cluster

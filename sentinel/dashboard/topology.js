@@ -1,7 +1,7 @@
-// What runs where: zones, their nodes, and on each node its copies of shards.
+// What runs where: zones, their nodes, and on each node its replicas of shards.
 import { html } from '/preact.js';
 import { call, may } from '/data.js';
-import { Badge, Meter, Rows, Section, ask, bytes, number, rehearse, span } from '/parts.js';
+import { Badge, Meter, Rows, Section, ask, bytes, number, orForce, rehearse, span } from '/parts.js';
 
 const SILENT_MS = 5000;
 const DUTY = { restarts: 'is about to restart', drained: 'drained' };
@@ -18,14 +18,14 @@ function handOver(cluster, shard, node) {
       const done = await call('POST', 'failovers', { shard: shard.id, node: Number(node) });
       cluster.look();
       const to = shard.replicas.find((replica) => replica.node === done.to_node)?.name ?? `node with id ${done.to_node}`;
-      return html`<p>${to} is the primary since ${done.elected_ms.toFixed(1)} ms after the order.</p>`;
+      return html`<p>${to} is the primary since ${done.elected_ms.toFixed(1)} ms after the request.</p>`;
     },
   });
 }
 
 const restart = (cluster, shard, replica) => ask({
   title: `Restart shard ${shard.id} on ${replica.name}`,
-  text: 'The copy is closed and opened again from its disk. The others serve meanwhile.',
+  text: 'The replica is closed and opened again from its disk. The others serve meanwhile.',
   action: 'Restart',
   run: async () => {
     await call('POST', 'restarts', { shard: shard.id, node: replica.node });
@@ -35,25 +35,27 @@ const restart = (cluster, shard, replica) => ask({
 
 const remove = (cluster, node) => ask({
   title: `Remove ${node.name}`,
-  text: 'For a node that will never start again. Its copies are made anew on other nodes, and its disk cannot be used any more.',
+  text: node.spare
+    ? 'It has no replicas. It leaves the cluster for good: stop its process afterwards, and delete its data directory.'
+    : 'For a node that will never start again. Its replicas are rebuilt on other nodes, and its data directory cannot be used any more.',
   action: 'Remove for good',
   danger: true,
-  run: async () => {
-    await call('DELETE', `nodes/${node.id}`);
+  run: () => orForce(`Remove ${node.name}`, async (query) => {
+    await call('DELETE', `nodes/${node.id}${query}`);
     cluster.look();
-  },
+  }),
 });
 
 const drain = (cluster, node) => ask({
   title: `Drain ${node.name}`,
-  fields: [{ name: 'duty', label: 'What for', options: [['restarts', 'A restart: its copies stay, other nodes lead'], ['drained', 'For good: its copies move to other nodes']] }],
+  fields: [{ name: 'duty', label: 'What for', options: [['restarts', 'A restart: its replicas stay, other nodes lead'], ['drained', 'For good: its replicas move to other nodes']] }],
   action: 'Preview',
   run: (order) => rehearse(cluster, `Drain ${node.name}`, 'PUT', `nodes/${node.id}/duty`, order),
 });
 
 const resume = (cluster, node) => ask({
   title: `Resume ${node.name}`,
-  text: 'It takes copies and leads shards again.',
+  text: 'It takes replicas and leads shards again.',
   action: 'Resume',
   run: async () => {
     await call('PUT', `nodes/${node.id}/duty`, { duty: 'serves' });
@@ -68,18 +70,18 @@ function Plan({ cluster }) {
   const change = () => ask({
     title: 'Change the plan',
     fields: [
-      { name: 'name', label: 'Plan', options: [['', 'by the fields below'], ...choices('hobbyist', 'startup', 'business', 'premium')], help: 'A name decides copies and backups, and what is left empty.' },
-      { name: 'copies', label: 'Copies of each shard', value: replicas, options: choices(1, 2, 3, 5, replicas) },
-      { name: 'memory', label: 'Memory for data, MiB', type: 'number', required: false, help: 'Empty: as the plan has it, or as it is.' },
-      { name: 'count', label: 'Databases', type: 'number', required: false, help: 'Empty: likewise.' },
+      { name: 'name', label: 'Plan', options: [['', 'by the fields below'], ...choices('hobbyist', 'startup', 'business', 'premium')], help: 'A name decides replicas and backups, and what is left empty.' },
+      { name: 'replicas', label: 'Replicas of each shard', options: [['', `As the plan has it, or as it is (${replicas})`], ...choices(1, 2, 3, 5)], help: 'The primary is one of them.' },
+      { name: 'memory', label: 'Memory for data', required: false, help: 'Such as 512mb or 8gb. Empty: as the plan has it, or as it is.' },
+      { name: 'count', label: 'Databases', type: 'number', min: 1, required: false, help: 'Empty: likewise.' },
       { name: 'persistence', label: 'Persistence', value: persistence, options: choices('none', 'rdb', 'aof-everysec', 'aof-always') },
     ],
     action: 'Preview',
-    run: ({ name, copies, memory, count, persistence }) => rehearse(cluster, 'Change the plan', 'POST', 'plan', { name, copies: name ? 0 : Number(copies), databases: Number(count), memory_bytes: memory * 2 ** 20, persistence }),
+    run: ({ name, replicas, memory, count, persistence }) => rehearse(cluster, 'Change the plan', 'POST', 'plan', { name, replicas: Number(replicas), databases: Math.min(Number(count), 2 ** 32 - 1), memory: memory.trim() || null, persistence }),
   });
   return html`
     <${Section} title="Plan" aside=${may(cluster.me, 'cluster-admin') && html`<button onClick=${change}>Change plan …</button>`}>
-      <p>${plan ? `${plan}: ` : ''}${replicas} ${replicas === 1 ? 'copy' : 'copies'} of each shard, ${maxmemory ? bytes(maxmemory) : 'no limit'} for data, ${databases} databases, ${backups}, persistence ${persistence}.</p>
+      <p>${plan ? `${plan}: ` : ''}${replicas} ${replicas === 1 ? 'replica' : 'replicas'} of each shard, ${maxmemory ? bytes(maxmemory) : 'no limit'} for data, ${databases} databases, ${backups}, persistence ${persistence}.</p>
     <//>`;
 }
 
@@ -106,18 +108,19 @@ function Copy({ cluster, shard, replica, up }) {
 function Node({ cluster, node }) {
   const copies = cluster.status.shards.flatMap((shard) => shard.replicas.filter((replica) => replica.node === node.id).map((replica) => [shard, replica]));
   const up = node.health === 'up';
+  const isDrained = node.duty === 'drained' && node.spare;
   const [kind, health] = HEALTH[node.health] ?? ['warn', node.health];
   return html`
     <article class="node ${up ? '' : 'down'}">
       <header>
         <h3>${node.name}</h3>
         <${Badge} kind=${kind}>${health}<//>
-        ${DUTY[node.duty] && html`<${Badge} kind="warn">${DUTY[node.duty]}<//>`}
+        ${DUTY[node.duty] && html`<${Badge} kind="warn">${node.duty === 'drained' && !node.spare ? 'draining' : DUTY[node.duty]}<//>`}
         ${!up && node.last_seen_ms_ago != null && html`<span class="quiet">seen ${span(node.last_seen_ms_ago)} ago</span>`}
         ${up && may(cluster.me, 'cluster-admin') && (node.duty === 'serves'
           ? html`<button onClick=${() => drain(cluster, node)} aria-label="Drain ${node.name}">Drain …</button>`
           : html`<button onClick=${() => resume(cluster, node)} aria-label="Resume ${node.name}">Resume …</button>`)}
-        ${!up && may(cluster.me, 'cluster-admin') && html`<button class="danger" onClick=${() => remove(cluster, node)}>Remove</button>`}
+        ${(!up || isDrained) && may(cluster.me, 'cluster-admin') && html`<button class="danger" onClick=${() => remove(cluster, node)} aria-label="Remove ${node.name}">Remove …</button>`}
       </header>
       ${node.memory > 0 && html`
         <p class="quiet">
@@ -126,7 +129,7 @@ function Node({ cluster, node }) {
         </p>`}
       ${node.clock_ahead_ms !== 0 && html`<p class="notice warn">Its clock is ${span(Math.abs(node.clock_ahead_ms))} ${node.clock_ahead_ms > 0 ? 'ahead' : 'behind'}.</p>`}
       <ul>${copies.map(([shard, replica]) => html`<${Copy} key=${shard.id} cluster=${cluster} shard=${shard} replica=${replica} up=${up} />`)}</ul>
-      ${!copies.length && html`<p class="quiet">No copies: it is a spare.</p>`}
+      ${!copies.length && html`<p class="quiet">No replicas: ${isDrained ? 'it can be removed' : 'it is a spare'}.</p>`}
     </article>`;
 }
 

@@ -128,7 +128,7 @@ test('a setting is found, changed after a question, and refused with the reason'
   const dialog = page.getByRole('dialog');
   await dialog.getByLabel('Value').fill('many');
   await dialog.getByRole('button', { name: 'Change' }).click();
-  await dialog.getByRole('alert').getByText('integer').waitFor();
+  await dialog.getByRole('alert').getByText('whole number').waitFor();
   await dialog.getByLabel('Value').fill('200');
   // What is typed outlasts news of the cluster; the first are drawn when the second come.
   await page.waitForResponse('**/status');
@@ -199,9 +199,9 @@ test('a backup is made and comes to its end', async () => {
   await page.getByRole('dialog').getByRole('button', { name: 'Begin' }).click();
   await page.locator('tbody tr').first().getByText('complete').waitFor();
   await noDialog(page);
-  await page.getByRole('button', { name: 'Restore' }).click();
+  await page.locator('tbody tr').first().getByRole('button', { name: 'Restore' }).click();
   await page.getByRole('dialog').getByRole('button', { name: 'Show the command' }).click();
-  await page.getByRole('dialog').getByText('holdfast restore --at').waitFor();
+  await page.getByRole('dialog').getByText(/holdfast restore \S+ --replace/).waitFor();
   await close(page);
 });
 
@@ -219,7 +219,7 @@ test('a node is drained after a preview and resumes; a plan that cannot be is re
   await page.getByText('is about to restart').waitFor({ state: 'detached' });
   await noDialog(page);
   await page.getByRole('button', { name: 'Change plan' }).click();
-  await page.getByLabel('Copies of each shard').selectOption('5');
+  await page.getByLabel('Replicas of each shard').selectOption('5');
   await press('Preview');
   await page.getByRole('dialog').getByRole('alert').getByText('nodes').waitFor();
   await page.context().close();

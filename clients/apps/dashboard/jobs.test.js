@@ -1,0 +1,247 @@
+// Operators' jobs in a real browser, and their slips. DASHBOARD is a sentinel's dashboard, ADMIN a token, HOLDFAST the program,
+// HOLDFAST_CLUSTER the data directory of its `up`, PLAIN_PORT a proxy's port, PICTURES a directory for screenshots, if wanted.
+import assert from 'node:assert/strict';
+import { execFile } from 'node:child_process';
+import { once } from 'node:events';
+import { readFile, readdir } from 'node:fs/promises';
+import { connect } from 'node:net';
+import process from 'node:process';
+import { after, afterEach, before, beforeEach, test } from 'node:test';
+import { setTimeout as pause } from 'node:timers/promises';
+import { promisify } from 'node:util';
+import { chromium } from 'playwright-core';
+
+const { DASHBOARD, ADMIN, HOLDFAST, HOLDFAST_CLUSTER, PLAIN_PORT, PICTURES, CHROMIUM } = process.env;
+// However busy the machine is.
+const PATIENCE_MS = 60_000;
+
+let browser, page, dialog, complaints;
+before(async () => {
+  const quiet = ['--disable-background-networking', '--disable-component-update', '--disable-sync', '--disable-quic', '--disable-gpu'];
+  browser = await chromium.launch({ executablePath: CHROMIUM, args: quiet });
+});
+after(() => browser.close());
+
+beforeEach(async () => {
+  const context = await browser.newContext({ viewport: { width: 1280, height: 900 }, locale: 'de-DE', timezoneId: 'Europe/Berlin' });
+  context.setDefaultTimeout(PATIENCE_MS);
+  page = await context.newPage();
+  dialog = page.getByRole('dialog');
+  complaints = [];
+  page.on('pageerror', (error) => complaints.push(error.message));
+  await page.goto(`${DASHBOARD}/#${ADMIN}`);
+  await page.locator('nav').waitFor();
+});
+afterEach(async () => {
+  await page.context().close();
+  assert.deepEqual(complaints, []);
+});
+
+const holdfast = async (...words) => JSON.parse((await promisify(execFile)(HOLDFAST, [...words, '--json'])).stdout || 'null');
+const api = async (path) => (await page.request.get(`${DASHBOARD}/api/v1/${path}`)).json();
+const go = (path) => page.goto(`${DASHBOARD}/#/${path}`);
+const press = (name) => dialog.getByRole('button', { name }).click();
+const refusal = () => dialog.getByRole('alert').innerText();
+const closed = () => page.locator('dialog').waitFor({ state: 'detached' });
+const picture = (name) => PICTURES && page.screenshot({ path: `${PICTURES}/jobs-${name}.png`, fullPage: true });
+
+async function open(name) {
+  await closed();
+  await page.getByRole('button', { name }).click();
+}
+
+async function until(what, check) {
+  for (const end = Date.now() + PATIENCE_MS; Date.now() < end; await pause(100)) {
+    if (await check()) return;
+  }
+  assert.fail(`never ${what}`);
+}
+
+// The one-line reply to an inline command.
+async function redis(command) {
+  const { password } = new URL((await api('connection')).uris[0]);
+  const socket = connect(Number(PLAIN_PORT), '127.0.0.1').setEncoding('utf8');
+  socket.write(`AUTH ${password}\r\n${command}\r\n`);
+  let replies = '';
+  while (replies.split('\r\n').length < 3) replies += (await once(socket, 'data'))[0];
+  socket.destroy();
+  return replies.split('\r\n')[1];
+}
+
+const fill = () => redis(`MSET ${Array.from({ length: 100 }, (_, number) => `user:${number} value-${number}`).join(' ')}`);
+
+test('a new user or group does not replace one, and commas separate members', async () => {
+  await holdfast('users', 'set', 'shop', '~shop:* +get');
+  await holdfast('groups', 'set', 'readers', '~docs:* +get');
+  const before = await Promise.all([holdfast('users', 'list'), holdfast('groups', 'list')]);
+  await go('access');
+  await page.getByLabel('Change shop').waitFor();
+  for (const [kind, name, action] of [['user', 'shop', 'Create'], ['user', 'default', 'Create'], ['group', 'readers', 'Save']]) {
+    await open(`New ${kind}`);
+    await dialog.getByLabel('Name').fill(name);
+    await press(action);
+    assert.match(await refusal(), /already/);
+    await press('Cancel');
+  }
+  assert.deepEqual(await Promise.all([holdfast('users', 'list'), holdfast('groups', 'list')]), before);
+  await open('Change readers');
+  await dialog.getByLabel('Members').fill('ann, bob');
+  await press('Save');
+  await closed();
+  assert.deepEqual((await api('groups')).find((group) => group.name === 'readers').users, ['ann', 'bob']);
+});
+
+test('a credential is of the user of its name, and one made elsewhere shows', async () => {
+  await holdfast('users', 'set', 'till', '~till:* +get');
+  await go('access');
+  await page.getByLabel('Change till').waitFor();
+  await open('New credential');
+  await dialog.getByLabel('Name').fill('till');
+  await press('Create');
+  assert.match(await dialog.getByText('rediss://').first().innerText(), /^rediss:\/\/till:/);
+  await press('Done');
+  await holdfast('credentials', 'create', 'elsewhere', '--user', 'till');
+  await page.getByLabel('Delete elsewhere').waitFor();
+});
+
+test('a rotation that was sent shows its password, and the page follows', async () => {
+  await go('access');
+  const released = Promise.withResolvers();
+  await page.route('**/password', (route) => released.promise.then(() => route.continue()));
+  await open('New password for default');
+  await press('Make one');
+  await dialog.getByRole('button', { name: 'Wait' }).waitFor();
+  assert.ok(await dialog.getByRole('button', { name: 'Cancel' }).isDisabled());
+  for (let times = 0; times < 3; times += 1) await page.keyboard.press('Escape');
+  released.resolve();
+  const password = await dialog.locator('code').first().innerText();
+  assert.match(password, /^[0-9a-f]{64}$/);
+  await press('Done');
+  await closed();
+  await page.getByText(`default:${password}@`).first().waitFor();
+  await page.locator('tr', { hasText: 'old-' }).filter({ hasText: 'default' }).waitFor();
+  await picture('access');
+});
+
+test('a size without its unit and an empty schedule are refused with what would do', async () => {
+  await go('settings');
+  for (const [name, typed, reason] of [['maxmemory', '8', /8mb or 8gb/], ['maxmemory', 'lots', /such as 512mb/], ['backup-schedule', '', /'off'/]]) {
+    await closed();
+    await page.getByLabel(`Change ${name}`, { exact: true }).click();
+    await dialog.getByLabel('Value').fill(typed);
+    await press('Change');
+    assert.match(await refusal(), reason);
+    await press('Cancel');
+  }
+});
+
+test('the schedule and the next run are shown and changed', async () => {
+  await go('backups');
+  await page.getByText('Daily at 01:00 UTC').waitFor();
+  await open('Change schedule');
+  await dialog.getByLabel('Daily at').fill('03:30 Europe/Berlin');
+  await press('Change');
+  await page.getByText(/Daily at 03:30 Europe\/Berlin. Next run: \d{4}-\d\d-\d\d 03:30:00/).waitFor();
+});
+
+test('a backup is downloaded and deleted, and one deleted elsewhere is not complete', async () => {
+  await fill();
+  const [first, second] = [(await holdfast('backup', 'create')).id, (await holdfast('backup', 'create')).id];
+  await go('backups');
+  const state = (id, text) => page.locator('tr', { has: page.getByText(id, { exact: true }) }).getByText(text, { exact: true }).waitFor();
+  await state(first, 'complete');
+  await holdfast('backup', 'delete', first);
+  await state(first, 'deleted');
+  await picture('backups');
+
+  const [download] = await Promise.all([page.waitForEvent('download'), page.getByLabel(`Download ${second}`).click()]);
+  assert.equal(download.suggestedFilename(), `${second}.rdb`);
+  const { file, keys } = await holdfast('backup', 'download', second, '--output', `${HOLDFAST_CLUSTER}/compared.rdb`);
+  assert.equal(keys, 100);
+  assert.deepEqual(await readFile(await download.path()), await readFile(file));
+  assert.equal((await page.request.get(`${DASHBOARD}/api/v1/backups/..%2F${second}/rdb`)).status(), 404);
+
+  await open(`Delete ${second}`);
+  await press('Delete');
+  await dialog.getByText('the only finished backup').waitFor();
+  await press('Force');
+  await state(second, 'deleted');
+  assert.deepEqual(await holdfast('backup', 'list'), []);
+});
+
+test('a FLUSHALL is found, and the proposed command brings back what it removed', async () => {
+  await holdfast('parameters', 'set', 'backup-log-interval=1');
+  await fill();
+  await holdfast('backup', 'create');
+  await redis('SET after-the-backup 1');
+  assert.equal(await redis('FLUSHALL'), '+OK');
+  const flushed = Date.now();
+  await until('archived', async () => (await api('status')).log_until_ms > flushed);
+  await go('backups');
+  await open('Undo a command');
+  await press('Search');
+  assert.match(await dialog.getByLabel('Restore to just before').innerText(), /^[-\d]+ [:\d]+: FLUSHALL in database 0[^\n]*$/);
+  await picture('undo');
+  await press('Show the command');
+  const [, ...words] = (await dialog.locator('.secret code').innerText()).split(' ');
+  await holdfast(...words);
+  assert.equal(await redis('DBSIZE'), ':101');
+  await press('Done');
+
+  await open('Restore to a time');
+  const time = dialog.getByLabel('Time (Europe/Berlin)');
+  assert.equal(await time.getAttribute('type'), 'datetime-local');
+  await time.fill('2099-01-08T12:00');
+  await press('Show the command');
+  assert.match(await refusal(), /until now/);
+  await picture('time');
+  const second = Math.ceil(flushed / 1000) * 1000;
+  await until('that second', () => Date.now() > second);
+  await time.fill(new Date(second).toLocaleString('sv', { timeZone: 'Europe/Berlin' }).replace(' ', 'T').replace(/:00$/, ''));
+  await press('Show the command');
+  await dialog.getByText(`restore --at ${new Date(second).toISOString()}`).waitFor();
+});
+
+test('a plan says what it changes; a drained node stays so over a restart, and is removed', async () => {
+  await go('topology');
+  await until('healthy', async () => (await api('status')).condition === 'healthy');
+  await open('Change plan');
+  await dialog.getByLabel('Replicas of each shard').selectOption('2');
+  await dialog.getByLabel('Memory for data').fill('64');
+  await press('Preview');
+  assert.match(await refusal(), /64mb or 64gb/);
+  await dialog.getByLabel('Memory for data').fill('64 MB');
+  await press('Preview');
+  await dialog.getByText(/replicas of each shard: from 3 to 2\s*maxmemory: from no limit to 64 MiB/).waitFor();
+  await picture('plan');
+  await press('Confirm');
+  await until('two replicas', async () => {
+    const { shards, condition } = await api('status');
+    return condition === 'healthy' && shards.every((shard) => shard.replicas.length === 2);
+  });
+
+  const node = (await api('status')).nodes.at(-1);
+  await open(`Drain ${node.name}`);
+  await dialog.getByLabel('What for').selectOption('drained');
+  await press('Preview');
+  await press('Confirm');
+  await page.getByText('it can be removed').waitFor();
+  process.kill(await processOf(node), 'SIGTERM');
+  await until('restarted', async () => (await api('events')).some((event) => event.kind === 'node-started' && event.node === node.id));
+  await until('drained and up', async () => (await api('status')).nodes.some((it) => it.id === node.id && it.duty === 'drained' && it.health === 'up'));
+  await picture('drained');
+  await open(`Remove ${node.name}`);
+  await press('Remove for good');
+  await page.getByRole('heading', { name: node.name }).waitFor({ state: 'detached' });
+  await until('healthy', async () => (await api('status')).condition === 'healthy');
+});
+
+// The id of the process that `up` runs for a node.
+async function processOf({ address }) {
+  for (const pid of (await readdir('/proc')).filter((name) => /^\d+$/.test(name))) {
+    const words = (await readFile(`/proc/${pid}/cmdline`, 'utf8').catch(() => '')).split('\0');
+    const config = words.find((word) => word.startsWith(`${HOLDFAST_CLUSTER}/conf/node-`));
+    if (config && (await readFile(config, 'utf8')).includes(`link-listen = "${address}"`)) return Number(pid);
+  }
+  assert.fail(`no process listens at ${address}`);
+}
