@@ -1,6 +1,6 @@
 //! Connections of clients: accepting, the TLS handshake, moving bytes.
 
-use crate::client_socket::ClientSocket;
+use crate::client_socket::{ClientSocket, is_reset};
 use crate::clock;
 use crate::core::{ClientKey, TOO_MANY_CLIENTS};
 use crate::proxy_protocol;
@@ -364,7 +364,11 @@ fn poll_client<S: AsyncRead + AsyncWrite + OverTcp + Unpin>(
         let read = poll_read(shell, stream, cx);
         connection.is_reading.set(read.is_pending());
         let has_read = match read? {
-            Poll::Ready(None) => return Poll::Ready(Ok(())),
+            Poll::Ready(None) => {
+                shell.core.borrow_mut().client_input_ended(key, clock::now());
+                shell.settle(Some(key.index));
+                true
+            }
             Poll::Ready(Some(chunk)) => {
                 shell.core.borrow_mut().client_data(key, chunk, clock::now());
                 shell.settle(Some(key.index));
@@ -431,6 +435,10 @@ fn poll_read<S: AsyncRead + Unpin>(
         *pool = BytesMut::with_capacity(POOL_BYTES);
     }
     let read = pin!(stream.read_buf(&mut *pool));
-    let count = ready!(std::future::Future::poll(read, cx))?;
+    let count = match ready!(std::future::Future::poll(read, cx)) {
+        // All that was received has been read by then. The latter is TLS without `close_notify`.
+        Err(error) if is_reset(&error) || error.kind() == io::ErrorKind::UnexpectedEof => 0,
+        count => count?,
+    };
     Poll::Ready(Ok((count > 0).then(|| pool.split())))
 }

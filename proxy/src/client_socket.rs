@@ -95,11 +95,12 @@ impl AsyncWrite for ClientSocket {
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        match rustix::net::send(&self.tcp, bytes, SendFlags::NOSIGNAL) {
+        let sent = match rustix::net::send(&self.tcp, bytes, SendFlags::NOSIGNAL) {
             // The runtime finds out the same, and wakes the task when there is room.
             Err(rustix::io::Errno::AGAIN) => Pin::new(&mut self.tcp).poll_write(cx, bytes),
             sent => Poll::Ready(sent.map_err(io::Error::from)),
-        }
+        };
+        sent.map(|sent| discard_if_reset(sent, || bytes.len()))
     }
 
     fn poll_write_vectored(
@@ -109,7 +110,9 @@ impl AsyncWrite for ClientSocket {
     ) -> Poll<io::Result<usize>> {
         match pieces {
             [one] => self.poll_write(cx, one),
-            _ => Pin::new(&mut self.tcp).poll_write_vectored(cx, pieces),
+            _ => Pin::new(&mut self.tcp)
+                .poll_write_vectored(cx, pieces)
+                .map(|sent| discard_if_reset(sent, || pieces.iter().map(|it| it.len()).sum())),
         }
     }
 
@@ -124,6 +127,17 @@ impl AsyncWrite for ClientSocket {
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.tcp).poll_shutdown(cx)
     }
+}
+
+/// Whether the client has closed its socket. Its kernel resets the connection if replies were unread, or when more come.
+pub(crate) fn is_reset(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe)
+}
+
+/// Requests that came before a reset can still be read, and are to be executed. So their replies count as written,
+/// also for TLS, and the connection ends when reading does.
+fn discard_if_reset(sent: io::Result<usize>, len: impl FnOnce() -> usize) -> io::Result<usize> {
+    sent.or_else(|error| if is_reset(&error) { Ok(len()) } else { Err(error) })
 }
 
 #[cfg(test)]

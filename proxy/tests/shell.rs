@@ -185,6 +185,62 @@ async fn a_blocked_client_that_is_not_read_from_is_heard_leaving() {
     assert!(!matches!(closed.expect("the proxy lets it go"), Ok(1)), "nothing is executed");
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_client_that_shuts_down_its_sending_side_is_answered() {
+    async fn all_replies(mut stream: impl AsyncRead + Unpin) -> String {
+        let mut replies = String::new();
+        stream.read_to_string(&mut replies).await.unwrap();
+        replies
+    }
+    let cluster = Cluster::start("").await;
+    let (pipeline, replies) = ("SET a 1\r\n".repeat(1000), "+OK\r\n".repeat(1000));
+    let mut plain = connect(cluster.plain).await;
+    plain.write_all(pipeline.as_bytes()).await.unwrap();
+    plain.shutdown().await.unwrap();
+    assert_eq!(all_replies(plain).await, replies);
+    for notifies in [true, false] {
+        let mut tls = cluster.secure().await;
+        tls.write_all(pipeline.as_bytes()).await.unwrap();
+        tls.flush().await.unwrap();
+        let closed = if notifies { tls.shutdown().await } else { tls.get_mut().0.shutdown().await };
+        closed.unwrap();
+        assert_eq!(all_replies(tls).await, replies, "close_notify: {notifies}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_pipeline_is_executed_though_its_sender_closes_with_replies_unread() {
+    const COUNT: usize = 3000;
+    async fn send_and_close(mut stream: impl AsyncWrite + Unpin, key: &str) {
+        stream.write_all(format!("INCR {key}\r\n").repeat(COUNT).as_bytes()).await.unwrap();
+        stream.flush().await.unwrap();
+    }
+    let cluster = Cluster::start("").await;
+    let mut plain = connect(cluster.plain).await;
+    // A reply that is there and unread makes the close a reset.
+    plain.write_all(b"PING\r\n").await.unwrap();
+    plain.peek(&mut [0]).await.unwrap();
+    plain.set_nodelay(true).unwrap();
+    send_and_close(plain, "p").await;
+    let tls = cluster.secure().await;
+    tls.get_ref().0.set_nodelay(true).unwrap();
+    send_and_close(tls, "t").await;
+
+    let (mut reader, whole) = (connect(cluster.plain).await, format!("$4\r\n{COUNT}\r\n"));
+    for key in ["p", "t"] {
+        let mut reply = Vec::new();
+        let executed = async {
+            while reply != whole.as_bytes() {
+                reader.write_all(format!("GET {key}\r\n").as_bytes()).await.unwrap();
+                reply.clear();
+                reader.read_buf(&mut reply).await.unwrap();
+            }
+        };
+        let ended = tokio::time::timeout(Duration::from_secs(20), executed).await;
+        assert!(ended.is_ok(), "{key}: {}", String::from_utf8_lossy(&reply));
+    }
+}
+
 /// Bytes that the kernel holds for the other end of this connection.
 fn unsent_to(stream: &TcpStream) -> usize {
     let (own, peer) = (stream.local_addr().unwrap().port(), stream.peer_addr().unwrap().port());

@@ -1,5 +1,5 @@
 //! What the worker answers itself has an allowance, for all clients together. While that is spent, whoever has had a part
-//! in it, or asks for something costly, waits in a queue, where it is let go if it hangs up.
+//! in it, or asks for something costly, waits in a queue.
 
 use super::clients::{Client, Clients, Stall};
 use super::index::ClientIndex;

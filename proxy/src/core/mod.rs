@@ -15,6 +15,7 @@ mod allowance;
 mod clients;
 mod commands;
 mod drain;
+mod end_of_input;
 pub mod index;
 mod rates;
 pub mod registration;
@@ -477,20 +478,9 @@ impl WorkerCore {
         {
             client.held_since_us = None;
         }
+        self.close_if_finished(index);
         // Also when there is no output: the shell may read again.
         self.clients.mark(index);
-    }
-
-    /// Whether the client is let go when it hangs up, with what it has sent and is unread: it waits for something to take or for
-    /// the end of a pause or for a rate limit, its writes hold a shard up, or it has long been waiting. Otherwise what was sent is executed.
-    pub fn ends_with_hang_up(&self, key: ClientKey) -> bool {
-        self.clients.get(key.index).is_some_and(|client| {
-            client.generation == key.generation
-                && (client.is_blocked()
-                    || client.is_over_rate()
-                    || client.crawls()
-                    || self.now_us < client.backlog_until_us)
-        })
     }
 
     /// May the shell read more from this client?
@@ -660,6 +650,12 @@ impl WorkerCore {
             self.take_busy(answer.tag);
         }
         let ended = self.upstream.answered(link, answer);
+        if answer.status == AnswerStatus::Blocked
+            && let Some(asker) = self.upstream.asker_of_tag(answer.tag)
+            && self.clients.is_connected(asker)
+        {
+            self.close_if_finished(asker.client);
+        }
         if self.upstream.has_events() {
             self.take_events();
         }
@@ -675,14 +671,15 @@ impl WorkerCore {
 
     /// A request was put off.
     fn take_busy(&mut self, tag: u64) {
-        let is_of_backlog = self.upstream.is_of_backlog(tag);
-        if is_of_backlog {
+        if self.upstream.is_of_backlog(tag) {
             self.upstream.note_held_lane(tag);
         }
         let Some(asker) = self.upstream.asker_of_tag(tag) else { return };
-        if !self.clients.is_connected(asker) {
+        if !self.clients.is_connected(asker) || self.upstream.is_expendable(tag) {
             self.upstream.abandon(tag);
-        } else if is_of_backlog && let Some(client) = self.clients.get_mut(asker.client) {
+        } else if self.upstream.is_stuck_write(tag)
+            && let Some(client) = self.clients.get_mut(asker.client)
+        {
             client.backlog_until_us = self.now_us + BACKLOG_US;
         }
     }
@@ -698,6 +695,10 @@ impl WorkerCore {
                     }
                     self.deliver(&request, AnswerStatus::Reply, &respond::error_bytes(error));
                 }
+                Event::Dropped(asker) if self.clients.is_connected(asker) => {
+                    self.clients.cut_off(asker.client);
+                }
+                Event::Dropped(_) => {}
                 Event::Outdated(request) => self.route_again(&request),
                 Event::Greeted { link } => {
                     self.register_everything(link);
@@ -793,7 +794,10 @@ impl WorkerCore {
         self.set_now(now);
         (self.matching, self.tracking.prefix_steps) = (Allowance::default(), 0);
         self.upstream.abandon_in_held_lanes(|asker| self.clients.is_connected(asker));
-        self.upstream.abandon_stuck(|asker| self.clients.is_connected(asker));
+        self.upstream.abandon_stuck(
+            |asker| self.clients.is_connected(asker),
+            |asker| self.clients.get(asker.client).is_some_and(|client| client.input_ended),
+        );
         let last_writes = self.clients.iter().flat_map(|(_, client)| &client.last_writes);
         self.upstream.tick(last_writes.map(|write| write.request));
         self.clients.end_pause(self.now_us);

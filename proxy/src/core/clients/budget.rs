@@ -177,7 +177,7 @@ impl Clients {
     }
 
     /// Closes a connection at once and gives its memory back.
-    pub(super) fn cut_off(&mut self, index: ClientIndex) {
+    pub(crate) fn cut_off(&mut self, index: ClientIndex) {
         if let Some(client) = self.get_mut(index) {
             client.cut = true;
             client.drop_buffers();

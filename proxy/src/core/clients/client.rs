@@ -171,6 +171,8 @@ pub(crate) struct Client {
     pub(crate) blocked: Option<Handle>,
     /// QUIT was said: nothing more is read; closes when all is answered.
     pub(crate) quitting: bool,
+    /// It has closed the connection, or its sending side. What it has sent before is still executed.
+    pub(crate) input_ended: bool,
     /// `None`: not subscribed to anything.
     pub(crate) subscriptions: Option<Box<Subscriptions>>,
     /// `None`: CLIENT TRACKING is off.
@@ -258,6 +260,7 @@ impl Client {
             heavy_writes: None,
             blocked: None,
             quitting: false,
+            input_ended: false,
             subscriptions: None,
             tracking: None,
             cut: false,

@@ -184,6 +184,7 @@ impl Clients {
             }
             Ok(Decoded::Request(request)) => {
                 client.pay_records(RECORDS_PER_REQUEST);
+                client.pace.count_request();
                 Next::Request(request)
             }
             Err(error) => {
@@ -204,6 +205,7 @@ impl Clients {
         self.get(key.index).is_some_and(|client| {
             client.generation == key.generation
                 && !client.closing
+                && !client.input_ended
                 // What a client sent before it left is executed, as by Redis; but not after a pause, which
                 // may last until somebody gets its place and ends it.
                 && (client.parked.is_none() || client.stall == Stall::Paused)

@@ -14,8 +14,16 @@ const SLOW_SECONDS_MAX: u8 = 10;
 pub(super) struct Pace {
     /// A second ago.
     first_reply: u32,
+    /// Taken from its input since then.
+    requests: u32,
     /// Less the fast ones, since all that it had sent was last under way.
     slow_seconds: u8,
+}
+
+impl Pace {
+    pub(super) fn count_request(&mut self) {
+        self.requests = self.requests.saturating_add(1);
+    }
 }
 
 impl Client {
@@ -32,10 +40,13 @@ impl Clients {
             let pace = &mut client.pace;
             let replies = client.first_reply.wrapping_sub(pace.first_reply);
             pace.first_reply = client.first_reply;
+            let requests = std::mem::take(&mut pace.requests);
             pace.slow_seconds = match client.stall {
-                Stall::None => 0,
+                Stall::None if !client.input_ended => 0,
                 // It takes nobody's time.
-                Stall::Unread | Stall::Paused | Stall::Throttled => pace.slow_seconds,
+                Stall::Unread | Stall::Paused => pace.slow_seconds,
+                // Replies that the proxy makes itself are not counted in `replies`.
+                Stall::Throttled if requests >= REPLIES_MIN => pace.slow_seconds.saturating_sub(1),
                 _ if client.blocked.is_some() => pace.slow_seconds,
                 _ if replies >= REPLIES_MIN => pace.slow_seconds.saturating_sub(1),
                 _ => (pace.slow_seconds + 1).min(2 * SLOW_SECONDS_MAX),

@@ -87,7 +87,7 @@ fn the_selectors_of_a_user_share_one_bound() {
 }
 
 #[test]
-fn commands_that_are_slow_to_check_take_turns_and_end_with_their_client() {
+fn commands_that_are_slow_to_check_take_turns() {
     let rules = format!("on nopass ~*{}b* ~a* +@all", "a".repeat(400));
     let get = format!("GET {}\n", "a".repeat(4000));
     for flood in [get.clone(), format!("ACL DRYRUN joe {get}")] {
@@ -95,7 +95,7 @@ fn commands_that_are_slow_to_check_take_turns_and_end_with_their_client() {
         let (client, other) = (world.client(), world.client());
         ask(&mut world, client, "AUTH joe x");
         world.send(client, &flood.repeat(50));
-        assert!(world.core.stats().commands < 25 && world.core.ends_with_hang_up(client));
+        assert!(world.core.stats().commands < 25 && world.is_throttled(client));
         let before = world.core.stats().commands;
         let newcomer = world.client();
         world.send(newcomer, &format!("AUTH joe x\n{flood}"));

@@ -260,7 +260,7 @@ fn a_client_whose_writes_hold_a_shard_up_ends_when_it_hangs_up() {
     let mut world = World::new(1);
     let client = world.client();
     world.send(client, "INCR a");
-    for (waited_ms, ends) in [(0, false), (2_000, true)] {
+    for (waited_ms, ends) in [(2_000, false), (2_000, true)] {
         let sent = world.received_one(0);
         world.pass(waited_ms, &[0, 1, 2]);
         world.answer(0, sent.tag(), AnswerStatus::Busy, b"");
@@ -351,7 +351,7 @@ fn many_clients_share_an_allowance_for_costly_local_commands() {
         clients.iter().for_each(|client| world.send(*client, &costly.repeat(50)));
         let at_once = world.core.stats().commands;
         assert!(at_once < 120, "{at_once} of {costly}");
-        assert!(world.core.ends_with_hang_up(clients[94]));
+        assert!(world.is_throttled(clients[94]));
         world.pass(2000, &[0, 1, 2]);
         let later = world.core.stats().commands - at_once;
         assert!((50..220).contains(&later), "{later} of {costly}");
@@ -376,7 +376,7 @@ fn many_clients_share_an_allowance_for_costly_local_commands() {
 }
 
 #[test]
-fn long_local_replies_and_refusals_take_turns_and_end_with_their_clients() {
+fn long_local_replies_and_refusals_take_turns() {
     let transaction = format!("MULTI\n{}EXEC\n", "COMMAND\n".repeat(30));
     let of_users = [("COMMAND\n", 200, true), (&transaction, 1, true)];
     let of_strangers =
@@ -396,7 +396,7 @@ fn long_local_replies_and_refusals_take_turns_and_end_with_their_clients() {
         });
         let at_once = world.core.stats().commands as usize;
         assert!(times == 1 || at_once < 90 * times / 8, "{at_once} of {command}");
-        assert!(world.core.ends_with_hang_up(clients[89]), "{command}");
+        assert!(world.is_throttled(clients[89]), "{command}");
         let ordinary = world.client();
         world.send(ordinary, "AUTH secret\nHELLO 2\nPING");
         assert!(world.told(ordinary).ends_with("+PONG\r\n"));
@@ -404,7 +404,7 @@ fn long_local_replies_and_refusals_take_turns_and_end_with_their_clients() {
 }
 
 #[test]
-fn blank_lines_and_commands_without_replies_take_turns_and_end_with_their_clients() {
+fn blank_lines_and_commands_without_replies_take_turns() {
     let pings = format!("AUTH secret\r\nCLIENT REPLY OFF\r\n{}", "PING\r\n".repeat(5000));
     for flood in ["\n".repeat(60_000), "*0\r\n".repeat(15_000), pings] {
         let mut world = World::with(topology(1, "secret"));
@@ -413,16 +413,16 @@ fn blank_lines_and_commands_without_replies_take_turns_and_end_with_their_client
             world.core.client_data(client, flood.as_bytes().into(), world.now());
             client
         });
-        assert!(world.core.ends_with_hang_up(clients[39]), "{:?}", &flood[..20]);
+        assert!(world.is_throttled(clients[39]), "{:?}", &flood[..20]);
         let ordinary = world.client();
         world.send(ordinary, "AUTH secret");
         world.core.client_data(ordinary, "\r\nPING\r\n\r\n".into(), world.now());
         world.send(ordinary, "PING");
         assert!(world.told(ordinary).ends_with("+PONG\r\n+PONG\r\n"));
         world.pass(100, &[0, 1, 2]);
-        assert!(world.core.ends_with_hang_up(clients[39]), "few go on at a time");
+        assert!(world.is_throttled(clients[39]), "few go on at a time");
         world.pass(5000, &[0, 1, 2]);
-        assert!(!world.core.ends_with_hang_up(clients[39]), "who stays goes on");
+        assert!(!world.is_throttled(clients[39]), "who stays goes on");
     }
 }
 
@@ -441,7 +441,7 @@ fn records_that_bring_no_requests_take_turns() {
             }
         }
     }
-    assert!(!world.core.wants_input(tiny) && world.core.ends_with_hang_up(tiny));
+    assert!(!world.core.wants_input(tiny) && world.is_throttled(tiny));
     assert!(!world.core.wants_input(blocked));
     assert!(world.core.wants_input(honest));
     world.pass(1000, &[0, 1, 2]);
@@ -656,7 +656,7 @@ fn transactions_that_come_to_nothing_take_turns() {
         let client = world.client();
         world.send(client, &format!("MULTI\nEVAL {script} 1 k\nDISCARD"));
         pour(&mut world, client, input.as_bytes());
-        assert!(world.core.ends_with_hang_up(client), "it waits for its turn");
+        assert!(world.is_throttled(client), "it waits for its turn");
     }
 }
 

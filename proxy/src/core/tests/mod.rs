@@ -4,6 +4,7 @@ mod acl;
 mod blocked;
 mod budget;
 mod commands;
+mod end_of_input;
 mod failover;
 mod moments;
 mod moves;
@@ -289,6 +290,11 @@ impl World {
         let text = String::from_utf8_lossy(output).into_owned();
         output.clear();
         text
+    }
+
+    /// Whether the client waits for a rate limit, or for the allowance for local commands.
+    pub(super) fn is_throttled(&self, client: ClientKey) -> bool {
+        self.core.clients.get(client.index).is_some_and(Client::is_over_rate)
     }
 
     pub(super) fn is_closing(&mut self, client: ClientKey) -> bool {

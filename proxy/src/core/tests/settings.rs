@@ -156,7 +156,7 @@ fn who_leaves_under_a_rate_limit_holds_nobody_up() {
         let clients: Vec<_> = (0..100).map(|_| world.client()).collect();
         clients.iter().for_each(|client| world.send(*client, "PING"));
         for client in &clients[10..70] {
-            assert!(world.core.ends_with_hang_up(*client));
+            assert!(world.is_throttled(*client));
             let now = world.now();
             world.core.client_gone(*client, now);
         }
@@ -182,7 +182,7 @@ fn costly_commands_that_a_rate_limit_has_held_back_take_turns() {
     world.core.release_throttled(u64::MAX);
     world.core.settle();
     assert!(world.core.stats().commands - before < 20);
-    assert!(world.core.ends_with_hang_up(clients[89]));
+    assert!(world.is_throttled(clients[89]));
     world.pass(5000, &[0, 1, 2]);
     assert_eq!(world.core.stats().commands, 90);
 }

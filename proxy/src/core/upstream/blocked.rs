@@ -104,6 +104,23 @@ impl Upstream {
         }
     }
 
+    /// Whether a blocking command waits: at its shard for an element, or here for a primary.
+    pub(crate) fn is_waiting(&self, handle: Handle) -> bool {
+        self.requests.resolve(handle).is_some_and(|it| it.was_blocked || it.attempts == 0)
+    }
+
+    /// A blocking command that is under way may take what is there. If it blocks, the next record of its lane ends that.
+    pub(crate) fn forbid_waiting(&mut self, handle: Handle) {
+        let Some(request) = self.requests.resolve(handle).filter(|it| !it.is_expendable) else {
+            return;
+        };
+        let (worker, shard, slot, seq) = (request.worker, request.shard, request.slot, request.seq);
+        self.requests.get_mut(handle.index).is_expendable = true;
+        if worker == self.lanes.worker {
+            self.submit_unblock(shard, slot, seq, UnblockReason::Gone);
+        }
+    }
+
     /// The command, while it is not answered.
     pub(crate) fn body_of(&self, handle: Handle) -> Option<bytes::Bytes> {
         self.requests.resolve(handle).map(|request| request.body.clone())

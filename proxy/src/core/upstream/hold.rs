@@ -49,8 +49,13 @@ impl Upstream {
         shard.paused_until_us = None;
         let mut index = shard.list.head;
         while index != NONE {
-            self.requests.get_mut(index).progress = Progress::Waiting;
-            index = self.requests.next_in_shard(index);
+            let next = self.requests.next_in_shard(index);
+            let request = self.requests.get_mut(index);
+            request.progress = Progress::Waiting;
+            if request.is_expendable && matches!(request.kind, Kind::Write(_)) {
+                self.abandon_at(index);
+            }
+            index = next;
         }
     }
 
@@ -342,6 +347,18 @@ impl Upstream {
             .is_some_and(|index| self.has_waited_long(self.requests.get(index)))
     }
 
+    /// Whether this is a write that has gone unanswered for [`STUCK_US`].
+    pub(crate) fn is_stuck_write(&self, tag: u64) -> bool {
+        self.requests.of_tag(tag).map(|index| self.requests.get(index)).is_some_and(|request| {
+            matches!(request.kind, Kind::Write(_)) && self.now_us >= request.received_us + STUCK_US
+        })
+    }
+
+    /// See [`Request::is_expendable`].
+    pub(crate) fn is_expendable(&self, tag: u64) -> bool {
+        self.requests.of_tag(tag).is_some_and(|index| self.requests.get(index).is_expendable)
+    }
+
     fn has_waited_long(&self, request: &Request) -> bool {
         const WAITED_US: u64 = 1_000_000;
         matches!(request.kind, Kind::Write(_)) && self.now_us >= request.received_us + WAITED_US
@@ -369,7 +386,7 @@ impl Upstream {
                     && !request.was_blocked
                 {
                     match request.owner.asker() {
-                        Some(asker) if is_connected(asker) => {}
+                        Some(asker) if is_connected(asker) && !request.is_expendable => {}
                         Some(_) => self.abandon_at(index),
                         None => self.drop_if_abandoned_wait(index),
                     }
@@ -380,7 +397,12 @@ impl Upstream {
     }
 
     /// What is stuck at a primary is not sent to the next one if its client has left: it may be as deadly as what holds it up.
-    pub(crate) fn abandon_stuck(&mut self, is_connected: impl Fn(Asker) -> bool) {
+    /// If the client's input has only ended, it becomes expendable.
+    pub(crate) fn abandon_stuck(
+        &mut self,
+        is_connected: impl Fn(Asker) -> bool,
+        has_input_ended: impl Fn(Asker) -> bool,
+    ) {
         if self.now_us < self.stuck_look_us {
             return;
         }
@@ -389,14 +411,18 @@ impl Upstream {
             let shard = &self.router.shards[shard];
             let mut index = if shard.outage.open { NONE } else { shard.list.head };
             while index != NONE {
-                let request = self.requests.get(index);
-                if matches!(request.kind, Kind::Write(_))
-                    && request.progress == Progress::Sent
+                let request = self.requests.get_mut(index);
+                if let Some(asker) = request.owner.asker()
                     && !request.was_blocked
                     && self.now_us >= request.received_us + STUCK_US
-                    && request.owner.asker().is_some_and(|asker| !is_connected(asker))
                 {
-                    self.abandon_at(index);
+                    let is_write = matches!(request.kind, Kind::Write(_));
+                    if is_connected(asker) {
+                        request.is_expendable |=
+                            has_input_ended(asker) && !(is_write && is_for_all_shards(request));
+                    } else if is_write && request.progress == Progress::Sent {
+                        self.abandon_at(index);
+                    }
                 }
                 index = self.requests.next_in_shard(index);
             }
@@ -411,7 +437,10 @@ impl Upstream {
     }
 
     fn abandon_at(&mut self, index: RequestIndex) {
-        let request = self.requests.get(index);
+        let request = self.requests.get_mut(index);
+        if std::mem::take(&mut request.is_expendable) {
+            self.events.extend(request.owner.asker().map(Event::Dropped));
+        }
         match (request.kind, request.owner) {
             (Kind::Write(_), _) if is_for_all_shards(request) => {}
             (Kind::Write(_), owner) => {

@@ -85,6 +85,8 @@ pub(crate) struct Draft {
 pub(crate) enum Event {
     /// No primary came in time, or it takes no writes: the request ends with this error.
     GivenUp(Box<Request>, &'static str),
+    /// A request that [`Request::is_expendable`] was given up: nothing that its client has sent behind it may run.
+    Dropped(Asker),
     /// Slots have moved so that this read must be routed again.
     Outdated(Box<Request>),
     /// A link stands. Its node is to be told of subscriptions; then [`Upstream::open`] lets requests
@@ -243,6 +245,7 @@ impl Upstream {
             shard: shard_index,
             attempts: 0,
             long: false,
+            is_expendable: false,
             lost: 0,
             outlived: 0,
             seq: 0,

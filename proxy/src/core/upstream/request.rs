@@ -115,6 +115,9 @@ pub(crate) struct Request {
     pub(crate) attempts: u32,
     /// Its script was put off because it runs long.
     pub(crate) long: bool,
+    /// Its client's input has ended, and it is stuck at a primary or may block. If the shard defers it or loses its
+    /// primary it is not sent again, and the rest of the client's pipeline is dropped.
+    pub(crate) is_expendable: bool,
     /// Its primary's link broke while it was there: how much that counts against it; 0: it did not.
     pub(crate) lost: u8,
     /// Of a read or a long script: the sum of these, for the primaries that were replaced after that.
