@@ -6,6 +6,7 @@
 //! authentication, transaction, then routing.
 
 mod census;
+mod failed_exec;
 mod local;
 mod locator;
 mod monitor;

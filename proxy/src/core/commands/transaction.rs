@@ -2,6 +2,7 @@
 
 use super::Resolved;
 use super::census::Footprint;
+use super::failed_exec::changes_connection;
 use super::local::{
     ACCEPT, Gather, Handler, LocalCommand, debug_at_once, debug_object, may_debug, number,
 };
@@ -415,8 +416,12 @@ impl WorkerCore {
             if self.is_overdue(index, shard)
                 && let Some(client) = self.clients.get_mut(index)
             {
-                client.transaction = None;
+                let db = client.db;
                 client.forget_watches();
+                if client.transaction.take().is_some_and(|it| it.changes_connection(db)) {
+                    self.park_for_shard(index, shard, request);
+                    return self.close_after_failed_exec(index);
+                }
             }
             return self.park_for_shard(index, shard, request);
         }
@@ -426,7 +431,7 @@ impl WorkerCore {
         };
         let watches = client.watches.take();
         let unguarded = client.take_unguarded();
-        let resp3 = client.resp3;
+        let (resp3, db) = (client.resp3, client.db);
         if transaction.aborted {
             return self.reply_error(index, respond::EXECABORT);
         }
@@ -449,7 +454,13 @@ impl WorkerCore {
         }
         let (shard, slot) = match self.place_of_exec(&transaction, watches.as_deref()) {
             Ok(place) => place,
-            Err(text) => return self.reply_error(index, text),
+            Err(text) => {
+                self.reply_error(index, text);
+                if transaction.changes_connection(db) {
+                    self.close_after_failed_exec(index);
+                }
+                return;
+            }
         };
         let Some(client) = self.clients.get(index) else { return };
         let keys =
@@ -472,7 +483,12 @@ impl WorkerCore {
         if let Some(client) = self.clients.get_mut(index) {
             client.resp3 = resp3;
         }
-        let Some((reply, _)) = sent else { return };
+        let Some((reply, _)) = sent else {
+            if transaction.changes_connection(db) {
+                self.close_after_failed_exec(index);
+            }
+            return;
+        };
         let rest = ExecRest::of(reply, *transaction);
         if !rest.is_whole_answer()
             && let Some(client) = self.clients.get_mut(index)
@@ -591,7 +607,13 @@ impl WorkerCore {
         if let Some(db) = rest.as_ref().and_then(|rest| rest.db).filter(|_| was_executed(payload)) {
             client.db = db;
         }
+        let is_state_in_doubt = payload.starts_with(b"-")
+            && !payload.starts_with(b"-EXECABORT")
+            && rest.as_ref().is_some_and(|rest| rest.changes_connection(client.db));
         let Some((mut rest, elements)) = rest.zip(elements_of(payload)) else {
+            if is_state_in_doubt {
+                self.close_after_failed_exec(index);
+            }
             self.clients.answer(index, reply, payload);
             return self.invalidate_exec_reads(index, reply, record);
         };
@@ -692,6 +714,11 @@ impl Transaction {
             }
             Queued::Shard(_) | Queued::Refused(..) => None,
         })
+    }
+
+    /// Whether a connection in this database is in another state after it.
+    fn changes_connection(&self, db: u16) -> bool {
+        self.db.is_some_and(|last| last != db) || self.not_for_the_record().any(changes_connection)
     }
 
     fn abort(&mut self) {
@@ -815,6 +842,13 @@ impl ExecRest {
         let parts_bytes = parts.iter().map(|part| size_of::<Part>() + bytes_of(part)).sum();
         let (out, elements, record) = (BytesMut::new(), Bytes::new(), Bytes::new());
         Self { reply, parts, parts_bytes, db, out, elements, record, subscriptions: 0 }
+    }
+
+    /// As [`Transaction::changes_connection`], of what is left to do.
+    fn changes_connection(&self, db: u16) -> bool {
+        let changes =
+            |part: &Part| matches!(part, Part::Local(_, request) if changes_connection(request));
+        self.db.is_some_and(|last| last != db) || self.parts.iter().any(changes)
     }
 
     /// Is the shard's answer all there is to say and do?

@@ -300,3 +300,51 @@ fn a_select_holds_if_only_the_reply_to_its_transaction_is_missing() {
         assert!(world.told(client).contains(db), "{answer}");
     }
 }
+
+#[test]
+fn nothing_runs_behind_an_exec_that_fails_to_change_its_connection() {
+    for (queued, closes) in [
+        ("SELECT 1", true),
+        ("HELLO 3", true),
+        ("AUTH default x", true),
+        ("CLIENT TRACKING on", true),
+        ("CLIENT REPLY OFF", true),
+        ("SUBSCRIBE news", true),
+        ("SELECT 1\nSELECT 0", false),
+        ("PING", false),
+    ] {
+        for error in ["-CLUSTERDOWN", "-OUTCOMEUNKNOWN"] {
+            let mut world = World::new(1);
+            let client = world.client();
+            let pipeline = format!("MULTI\n{queued}\nSET a 1\nEXEC\nSET b 1");
+            if error == "-CLUSTERDOWN" {
+                world.disconnect(0);
+                world.send(client, &pipeline);
+            } else {
+                world.send(client, &pipeline);
+                world.disconnect(0);
+            }
+            world.pass(10_500, &[1, 2]);
+            let told = world.told(client);
+            let after_exec = told.split_once(error).expect(&told).1;
+            assert_eq!(world.is_closing(client), closes, "{queued}: {told}");
+            if closes {
+                assert_eq!(after_exec.lines().count(), 1, "{queued}: {told}");
+                world.primary_is(1, 1, 2);
+                assert!(!texts(&world.received(1)).contains(&"SET b 1".to_owned()));
+            }
+        }
+    }
+}
+
+#[test]
+fn a_transaction_that_is_discarded_as_in_redis_leaves_its_connection_as_it_was() {
+    for answer in ["*-1\r\n", "-EXECABORT Transaction discarded because of: OOM\r\n"] {
+        let mut world = World::new(1);
+        let client = world.client();
+        world.send(client, "MULTI\nSELECT 1\nSET a 1\nEXEC\nSET b 1");
+        let record = world.received_one(0);
+        world.reply(0, &record, answer);
+        assert_eq!(world.received_one(0).header().db, 0);
+    }
+}
