@@ -1,9 +1,11 @@
 """A small client that hides nothing: commands as they are sent, replies as they come."""
 
 import contextlib
+import shutil
 import socket
 import ssl
 import subprocess
+import tempfile
 import time
 import urllib.parse
 
@@ -174,7 +176,8 @@ def reference():
     port = cluster.free_ports(1)[0]
     line = ["redis-server", "--port", str(port), "--bind", "127.0.0.1", "--save", "",
             "--requirepass", cluster.password]
-    process = subprocess.Popen(line, stdout=subprocess.DEVNULL)
+    folder = tempfile.mkdtemp(prefix="redis-")
+    process = subprocess.Popen(line, stdout=subprocess.DEVNULL, cwd=folder)
     try:
         while True:
             try:
@@ -186,3 +189,4 @@ def reference():
     finally:
         process.kill()
         process.wait()
+        shutil.rmtree(folder, ignore_errors=True)

@@ -4,8 +4,11 @@ use crate::log_output::LogOutput;
 use anyhow::Context;
 use holdfast_node::Heap;
 use holdfast_platform::config_file::ConfigFile as _;
+use holdfast_platform::log_filter;
 use std::path::PathBuf;
-use tracing_subscriber::EnvFilter;
+use tracing_subscriber::layer::SubscriberExt as _;
+use tracing_subscriber::util::SubscriberInitExt as _;
+use tracing_subscriber::{EnvFilter, reload};
 
 #[global_allocator]
 static ALLOCATOR: holdfast_node::Allocator = holdfast_node::Allocator::new();
@@ -49,12 +52,19 @@ impl DaemonArgs {
         let directives = self.log.as_deref().unwrap_or(log_level);
         let filter = EnvFilter::try_new(directives).with_context(|| format!("log {directives}"))?;
         let output = LogOutput::start(std::io::stderr()).context("start the thread that logs")?;
-        let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(output.clone());
+        let (filter, handle) = reload::Layer::new(filter);
+        let lines = tracing_subscriber::fmt::layer().with_writer(output.clone());
+        let subscriber = tracing_subscriber::registry().with(filter);
         if self.log_json {
-            builder.json().init();
+            subscriber.with(lines.json()).init();
         } else {
-            builder.with_ansi(false).init();
+            subscriber.with(lines.with_ansi(false)).init();
         }
+        let configured = directives.to_owned();
+        log_filter::install(move |directives| {
+            // It fails only when the subscriber is gone.
+            let _ = handle.reload(EnvFilter::new(directives.unwrap_or(&configured)));
+        });
         let ended = outlive_file_size_limit().and_then(|()| role());
         output.drain();
         ended

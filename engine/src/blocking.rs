@@ -128,6 +128,10 @@ pub(crate) struct Waiters {
     by_name: BTreeMap<WaiterName, u64>,
     by_key: BTreeMap<WaitedKey, OfKey>,
     deadlines: BTreeSet<(u64, u64)>,
+    /// Keys with [`OfKey::group_readers`].
+    group_keys: usize,
+    /// Waiters with a time-out.
+    with_timeout: usize,
     next_order: u64,
     /// Approximate bytes.
     memory: usize,
@@ -162,6 +166,15 @@ impl Waiters {
         self.by_key.len()
     }
 
+    /// Keys whose deletion ends a wait.
+    pub(crate) fn group_key_count(&self) -> usize {
+        self.group_keys
+    }
+
+    pub(crate) fn count_with_timeout(&self) -> usize {
+        self.with_timeout
+    }
+
     /// In the order in which they blocked.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Waiter> {
         self.waiters.values()
@@ -173,12 +186,14 @@ impl Waiters {
         for key in &waiter.request.keys {
             let of_key = self.by_key.entry((waiter.db, key.clone())).or_default();
             if of_key.orders.insert(order) && waiter.request.kind == BlockKind::StreamGroup {
+                self.group_keys += usize::from(of_key.group_readers == 0);
                 of_key.group_readers += 1;
             }
         }
         if let Some(at) = waiter.request.wake_ms() {
             self.deadlines.insert((at, order));
         }
+        self.with_timeout += usize::from(waiter.request.deadline_ms.is_some());
         self.by_name.insert(waiter.name, order);
         self.memory += waiter.memory();
         self.long_bytes += waiter.long_bytes();
@@ -239,11 +254,13 @@ impl Waiters {
 
     pub(crate) fn remove(&mut self, order: u64) -> Option<Waiter> {
         let waiter = self.waiters.remove(&order)?;
+        self.with_timeout -= usize::from(waiter.request.deadline_ms.is_some());
         for key in &waiter.request.keys {
             let place = (waiter.db, key.clone());
             if let Some(of_key) = self.by_key.get_mut(&place) {
                 if of_key.orders.remove(&order) && waiter.request.kind == BlockKind::StreamGroup {
                     of_key.group_readers -= 1;
+                    self.group_keys -= usize::from(of_key.group_readers == 0);
                 }
                 if of_key.orders.is_empty() {
                     self.by_key.remove(&place);

@@ -4,7 +4,7 @@
 //! delivers them. While nobody listens, gathering costs a comparison per change.
 
 use holdfast_proto::events::EventClasses;
-use holdfast_proto::frame::push::Denied;
+use holdfast_proto::frame::push::{Denied, NestedCalls};
 use holdfast_proto::resp::encode;
 
 /// What an executor wants to be told of.
@@ -46,6 +46,8 @@ const BYTES_MAX: usize = 256 << 20;
 pub(crate) struct Effects {
     pub(crate) watched: Watched,
     pub(crate) list: Vec<Effect>,
+    /// One element for each command of the table that was called.
+    pub(crate) nested_calls: Vec<NestedCalls>,
     /// Of the list, unless that is empty.
     bytes: usize,
     /// So many fewer than [`BYTES_MAX`] are told, for want of memory.
@@ -115,6 +117,17 @@ impl Effects {
                 Effect::Called { db, command: command.into() }
             });
         }
+    }
+
+    /// A script or transaction has run the command with this index in the table.
+    pub(crate) fn count_nested(&mut self, command: u16, failed: bool) {
+        let all = &mut self.nested_calls;
+        let at = all.iter().position(|it| it.command == command).unwrap_or_else(|| {
+            all.push(NestedCalls { command, calls: 0, failed: 0 });
+            all.len() - 1
+        });
+        all[at].calls = all[at].calls.saturating_add(1);
+        all[at].failed = all[at].failed.saturating_add(failed.into());
     }
 
     pub(crate) fn denied(&mut self, object: Denied, name: &[u8]) {

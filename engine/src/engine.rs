@@ -23,6 +23,7 @@ use crate::overdue::Overdue;
 use crate::random::Rng;
 use crate::reply::Reply;
 use crate::script::BusyScript;
+use holdfast_proto::frame::push::NestedCalls;
 use holdfast_proto::frame::{AnswerStatus, BatchHeader, RecordHeader, RecordOp, flags};
 use holdfast_proto::ids::WorkerId;
 use holdfast_proto::parameters::EvictPolicy;
@@ -76,6 +77,9 @@ pub struct Stats {
     pub blocked_commands: u64,
     /// Keys that they wait for.
     pub awaited_keys: u64,
+    /// Those of them that XREADGROUP waits for.
+    pub keys_awaited_by_groups: u64,
+    pub blocked_with_timeout: u64,
     pub scripts: u64,
     pub scripts_bytes: u64,
     pub functions: u64,
@@ -217,6 +221,11 @@ impl Engine {
     /// From now on [`Outcomes::effects`] and [`Engine::take_read_effects`] tell of these.
     pub fn watch(&mut self, watched: Watched) {
         self.space.effects.watched = watched;
+    }
+
+    /// What scripts and transactions have run since this was last called.
+    pub fn take_nested_calls(&mut self) -> std::vec::Drain<'_, NestedCalls> {
+        self.space.effects.nested_calls.drain(..)
     }
 
     /// Says how the next read is to be done, by the flags of its frame: which keys its scripts may touch, and
@@ -507,6 +516,8 @@ impl Engine {
             commands: self.commands,
             blocked_commands: self.space.waiters.len() as u64,
             awaited_keys: self.space.waiters.key_count() as u64,
+            keys_awaited_by_groups: self.space.waiters.group_key_count() as u64,
+            blocked_with_timeout: self.space.waiters.count_with_timeout() as u64,
             scripts: self.space.scripting.cache.len() as u64,
             scripts_bytes: self.space.scripting.cache.memory() as u64,
             functions: self.space.scripting.libraries.function_count() as u64,

@@ -81,6 +81,10 @@ impl<'a> Reply<'a> {
         self.len() + self.cut
     }
 
+    pub(crate) fn is_error(&self) -> bool {
+        self.out.get(self.start) == Some(&b'-')
+    }
+
     pub(crate) fn is_resp3(&self) -> bool {
         self.resp3
     }

@@ -107,6 +107,7 @@ pub fn frames() -> Vec<Vec<u8>> {
             cluster_id: [1; 16],
             secret: [2; 32],
             worker: WorkerId(3),
+            nested_calls: true,
             founding: Default::default(),
             node: holdfast_proto::ids::NodeId(4),
         },

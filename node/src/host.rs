@@ -542,6 +542,7 @@ pub(crate) fn spread(node: &NodeShared, topology: &Arc<v1::Topology>) {
     node.room.note_logs(hosting::replicas_on(topology, node.node).count());
     node.links.set_founding(topology.founding());
     node.clock.follow(topology);
+    holdfast_platform::log_filter::set(topology.settings().loglevel.directives());
     let spec = Arc::new(topology.spec.clone().unwrap_or_default());
     for handle in node.shards.all() {
         handle.executor.send(ToExecutor::Settings(Arc::clone(&spec)));

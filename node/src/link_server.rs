@@ -70,6 +70,7 @@ pub(crate) struct Greeted {
 pub(crate) struct Hello {
     pub(crate) worker: WorkerId,
     version: u16,
+    nested_calls: bool,
     founding: Founding,
 }
 
@@ -201,6 +202,9 @@ pub(crate) fn welcome(node: &NodeShared, hello: Hello) -> Arc<Link> {
     if hello.version > LINK_VERSION_MIN {
         link.want_slow();
     }
+    if hello.nested_calls {
+        link.want_nested_calls();
+    }
     link.push_response(&Response::HelloOk { node: node.node });
     link.push_response(&Response::Follows { version: node.links.followed_version() });
     for handle in node.shards.all() {
@@ -238,7 +242,15 @@ pub(crate) fn take_hello(node: &NodeShared, buffer: &mut BytesMut) -> anyhow::Re
     let whole = whole_frames_len(&buffer[..buffer.len().min(260)])?;
     anyhow::ensure!(whole > 0, "the first frame is not a hello");
     let (request, len) = RequestRef::decode(buffer)?;
-    let RequestRef::Hello { version, cluster_id, secret, worker, founding, node: meant } = request
+    let RequestRef::Hello {
+        version,
+        cluster_id,
+        secret,
+        worker,
+        founding,
+        node: meant,
+        nested_calls,
+    } = request
     else {
         anyhow::bail!("the first frame is not a hello");
     };
@@ -253,7 +265,7 @@ pub(crate) fn take_hello(node: &NodeShared, buffer: &mut BytesMut) -> anyhow::Re
     anyhow::ensure!(is_meant, "this is node {:#}", node.node);
     check_founding(node, founding)?;
     let _ = buffer.split_to(len);
-    Ok(Hello { worker, version, founding })
+    Ok(Hello { worker, version, nested_calls, founding })
 }
 
 /// Nodes, shards and slots epochs of two foundings have the same numbers: the worker would go by the slots and users of another cluster.

@@ -81,6 +81,7 @@ impl Loops {
             ToConsensus::Open(ref parts) => self.index_of(parts.handle.shared.shard),
             ToConsensus::Internal { shard, .. }
             | ToConsensus::ReadIndex { shard, .. }
+            | ToConsensus::Progress { shard, .. }
             | ToConsensus::Applied { shard, .. }
             | ToConsensus::Persisted { shard, .. }
             | ToConsensus::Close { shard, .. }

@@ -34,6 +34,11 @@ pub(crate) enum ToConsensus {
         shard: ShardId,
         index: LogIndex,
     },
+    /// A worker's read that only the consensus loop can answer.
+    Progress {
+        shard: ShardId,
+        question: ProgressQuestion,
+    },
     /// An executor has something for the host.
     Tell(HostEvent),
     /// Messages of other replicas.
@@ -72,6 +77,16 @@ pub(crate) enum ToConsensus {
         asker: OrderAsker,
     },
     Stop,
+}
+
+/// See [`holdfast_proto::inquiry::PROGRESS`].
+#[derive(Clone, Copy)]
+pub(crate) struct ProgressQuestion {
+    pub(crate) worker: WorkerId,
+    pub(crate) tag: u64,
+    /// What the executor had applied when the read was due: all earlier writes of its client.
+    pub(crate) applied: LogIndex,
+    pub(crate) wants_sync: bool,
 }
 
 /// What the host opened, for the consensus loop to run.

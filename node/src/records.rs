@@ -21,6 +21,9 @@ pub(crate) const CHUNK_BYTES_MAX: usize = 1024 * 1024;
 
 pub(crate) const CHUNK_RECORDS_MAX: u32 = 8192;
 
+/// Tells [`InternalRecord::sync_point`] from other ticks. The state machine ignores the tag of a tick.
+const SYNC_POINT_TAG: u64 = 1;
+
 /// Writes for one shard as a link handed them over: room for a batch header, then whole records.
 pub(crate) struct WriteChunk {
     pub(crate) shard: ShardId,
@@ -48,6 +51,11 @@ pub(crate) struct InternalRecord(pub(crate) Vec<u8>);
 impl InternalRecord {
     pub(crate) fn tick() -> Self {
         Self::new(RecordOp::Tick, 0, Slot::default(), 0, &[])
+    }
+
+    /// A tick that every replica syncs, and with it the log before it.
+    pub(crate) fn sync_point() -> Self {
+        Self::new(RecordOp::Tick, 0, Slot::default(), SYNC_POINT_TAG, &[])
     }
 
     /// The clock is this far ahead of the shard's time from now on.
@@ -121,9 +129,11 @@ impl InternalRecord {
             .any(|op| *op as u8 == self.0[0])
     }
 
-    /// Another shard acts on it: a loss of power must not take it back, as it may the last writes.
+    /// Another shard acts on it, or WAITAOF waits for it: a loss of power must not take it back, as it may the last writes.
     pub(crate) fn is_durable(&self) -> bool {
-        self.0[0] == RecordOp::MoveSlots as u8
+        RecordHeader::decode(&self.0).is_ok_and(|RecordHeader { op, tag, .. }| {
+            op == RecordOp::MoveSlots || (op, tag) == (RecordOp::Tick, SYNC_POINT_TAG)
+        })
     }
 
     /// Deletes all data.

@@ -115,6 +115,8 @@ pub(crate) struct ShardShared {
     pub(crate) expiry_paused: AtomicBool,
     pub(crate) eviction_paused: AtomicBool,
     pub(crate) used_memory: AtomicU64,
+    /// The most that it has been since this replica was opened.
+    pub(crate) used_memory_peak: AtomicU64,
     /// See [`Engine::uncounted_memory`].
     pub(crate) uncounted_memory: AtomicU64,
     /// Of slots that are on their way here.
@@ -265,6 +267,7 @@ impl ShardShared {
             expiry_paused: AtomicBool::new(false),
             eviction_paused: AtomicBool::new(false),
             used_memory: AtomicU64::new(0),
+            used_memory_peak: AtomicU64::new(0),
             uncounted_memory: AtomicU64::new(0),
             staged_bytes: AtomicU64::new(0),
             in_move: AtomicBool::new(false),

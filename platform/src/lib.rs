@@ -22,6 +22,7 @@ pub mod handshakes;
 pub mod http;
 mod intake;
 mod key_updates;
+pub mod log_filter;
 mod lookup;
 pub mod memory;
 pub mod metrics;

@@ -93,6 +93,8 @@ pub enum Request {
         founding: Founding,
         /// Whom the worker means; 0: not said. The address of a dead node may lead to another one.
         node: NodeId,
+        /// Asks for [`Response::NestedCalls`].
+        nested_calls: bool,
     },
     /// `record` is the encoded header and body ([`RecordHeader`]), not decoded here.
     Write {
@@ -201,6 +203,8 @@ pub enum Response {
     /// The shard's slow log has the request with this tag, which was just answered; its client's address and name
     /// are missing ([`ReadOp::NameSlow`]).
     Slow { tag: u64, entry: u64 },
+    /// What a script or transaction of one of the worker's clients has run: [`push::NestedCalls`].
+    NestedCalls { counts: Bytes },
     /// Keys that changed since the worker read them with [`flags::TRACK`], or under a registered
     /// prefix: the tag of the request that changed them (`u64`, 0 for none), then the keys
     /// ([`push::invalidated_keys`]); no key: any may have changed.
@@ -251,6 +255,7 @@ const KIND_DENIED: u8 = 76;
 const KIND_SLOW: u8 = 77;
 const KIND_MOMENT: u8 = 78;
 const KIND_ORIGIN: u8 = 79;
+const KIND_NESTED_CALLS: u8 = 80;
 
 /// Bytes of an answer frame before its payload.
 pub const ANSWER_PREFIX_LEN: usize = 4 + 1 + 8 + 1;
@@ -303,8 +308,8 @@ impl ReadRequest {
 impl Request {
     pub fn encode(&self, out: &mut BytesMut) {
         match self {
-            Self::Hello { version, cluster_id, secret, worker, founding, node } => {
-                out.put_u32_le(1 + 2 + 16 + 32 + 8 + 1 + 8 + 8);
+            Self::Hello { version, cluster_id, secret, worker, founding, node, nested_calls } => {
+                out.put_u32_le(1 + 2 + 16 + 32 + 8 + 1 + 8 + 8 + 8);
                 out.put_u8(KIND_HELLO);
                 out.put_u16_le(*version);
                 out.put_slice(cluster_id);
@@ -314,6 +319,7 @@ impl Request {
                 out.put_u8(1);
                 out.put_u64_le(founding.0);
                 out.put_u64_le(node.0);
+                out.put_u64_le((*nested_calls).into());
             }
             Self::Write { shard, record } => {
                 out.put_u32_le((1 + 4 + record.len()) as u32);
@@ -351,6 +357,8 @@ impl Request {
                     .map(u64::from_le_bytes)
                     .map(Founding)?,
                 node: NodeId(u64::from_le_bytes(take(&mut body)?)),
+                // Proxies of the release ea595525 end before this field.
+                nested_calls: body.starts_with(&1u64.to_le_bytes()),
             },
             KIND_WRITE => {
                 let shard = ShardId(u32::from_le_bytes(take(&mut body)?));
@@ -425,6 +433,11 @@ impl Response {
                 out.put_slice(name);
             }
             Self::Origin(origin) => push::push_origin(out, *origin),
+            Self::NestedCalls { counts } => {
+                out.put_u32_le((1 + counts.len()) as u32);
+                out.put_u8(KIND_NESTED_CALLS);
+                out.put_slice(counts);
+            }
             Self::Slow { tag, entry } => {
                 out.put_u32_le(1 + 8 + 8);
                 out.put_u8(KIND_SLOW);
@@ -482,6 +495,7 @@ impl Response {
                 tag: u64::from_le_bytes(take(&mut body)?),
                 entry: u64::from_le_bytes(take(&mut body)?),
             },
+            KIND_NESTED_CALLS => Self::NestedCalls { counts: body },
             KIND_INVALIDATE => Self::Invalidate { keys: body },
             other => return Err(FrameError::UnknownKind(other)),
         }))
@@ -499,6 +513,7 @@ pub enum RequestRef<'a> {
         worker: WorkerId,
         founding: Founding,
         node: NodeId,
+        nested_calls: bool,
     },
     /// `record` is a whole record: header and body.
     Write {
@@ -596,6 +611,8 @@ impl<'a> RequestRef<'a> {
                     .map(u64::from_le_bytes)
                     .map(Founding)?,
                 node: NodeId(u64::from_le_bytes(*take_ref(&mut body)?)),
+                // Proxies of the release ea595525 end before this field.
+                nested_calls: body.starts_with(&1u64.to_le_bytes()),
             },
             KIND_WRITE => {
                 let shard = ShardId(u32::from_le_bytes(*take_ref(&mut body)?));

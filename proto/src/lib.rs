@@ -18,6 +18,7 @@ pub mod events;
 pub mod frame;
 pub mod glob;
 pub mod ids;
+pub mod inquiry;
 pub mod internal;
 pub mod level;
 pub mod migration;

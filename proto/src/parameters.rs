@@ -17,13 +17,15 @@ pub use kind::{BadValue, Kind};
 pub use rates::UserRates;
 pub use save_points::SavePoints;
 pub use schedule::Schedule;
-pub use value::{ClientMemory, CommandProfile, DebugCommand, EvictPolicy, NewUsersChannels, Value};
+pub use value::{
+    ClientMemory, CommandProfile, DebugCommand, EvictPolicy, LogLevel, NewUsersChannels, Value,
+};
 
 use crate::command::Edition;
 use crate::events::EventClasses;
 use crate::networks::Networks;
 use crate::placement::{self, Placement};
-use crate::v1::{ClusterSpec, Topology};
+use crate::v1::{ClusterSpec, PersistenceMode, Topology};
 use Kind::{
     BufferLimits as Limits, Choice, Events, Integer, Memory, MemoryOrPercent, Percentiles, Rules,
 };
@@ -36,6 +38,9 @@ pub enum Scope {
     Cluster,
     /// As [`Scope::Cluster`], but only the operator may change it, not clients.
     Operator,
+    /// Tunes how Redis does something that Holdfast does in its own way, with the same results for clients. It is stored
+    /// like [`Scope::Cluster`], so that tools read back what they have set, and nothing acts on it.
+    Hint,
     /// Decided elsewhere (by the configuration files, by the persistence mode, by the engine); shown only.
     Fixed,
 }
@@ -62,6 +67,15 @@ const fn operator(name: &'static str, kind: Kind, default: &'static str) -> Para
 
 const fn fixed(name: &'static str, default: &'static str) -> Parameter {
     Parameter { name, alias: "", kind: Kind::Text, scope: Scope::Fixed, default }
+}
+
+/// As [`fixed`], with values that have several spellings.
+const fn fixed_of(name: &'static str, kind: Kind, default: &'static str) -> Parameter {
+    Parameter { kind, ..fixed(name, default) }
+}
+
+const fn hint(name: &'static str, kind: Kind, default: &'static str) -> Parameter {
+    Parameter { name, alias: "", kind, scope: Scope::Hint, default }
 }
 
 const fn packed_entries(name: &'static str, default: &'static str) -> Parameter {
@@ -123,6 +137,17 @@ impl ClusterSettings {
         let mut settings = Self::default();
         let _ = settings.take(spec);
         settings
+    }
+}
+
+impl ClusterSettings {
+    /// When replicas take checkpoints without being asked, apart from compacting their logs.
+    pub fn save_points(&self, mode: PersistenceMode) -> SavePoints {
+        match mode {
+            PersistenceMode::None => SavePoints::default(),
+            PersistenceMode::Rdb => self.rdb_save_points.union(&self.save),
+            _ => self.save.clone(),
+        }
     }
 }
 
@@ -208,6 +233,8 @@ settings! {
     );
     /// Whether primaries serve reads on a lease, which assumes that their clocks run during every pause. If not, each read waits for a ReadIndex round.
     lease_reads: bool = operator("lease-reads", Kind::Bool, "yes");
+    /// What nodes and proxies log; `notice`: what their configuration files say.
+    loglevel: LogLevel = cluster("loglevel", Choice(LogLevel::NAMES), "notice");
     /// Databases that clients may use; 0: all that the cluster was founded with.
     max_databases: u32 = operator("max-databases", Integer(0, 1024), "0");
     /// Clients of each proxy; if it is not set, by its configuration file.
@@ -241,6 +268,8 @@ settings! {
     replace_copy_after: u64 = operator("replace-copy-after", Integer(1, INT_MAX), "30");
     /// Seconds without a node after which those copies take the places of its own.
     replace_vote_after: u64 = operator("replace-vote-after", Integer(1, INT_MAX), "120");
+    /// When checkpoints are taken besides: clients can add to `rdb-save-points`, but not take from them.
+    save: SavePoints = cluster("save", Kind::SavePoints, "");
     /// Bytes that a script may hold; 0: by the smallest node.
     script_memory_max: usize = operator("script-memory-max", Memory(0, 128 * MIB), "0");
     /// Whether clients may run scripts.
@@ -295,43 +324,51 @@ pub const REQUIREPASS: &str = "requirepass";
 const OTHERS: &[Parameter] = &[
     cluster(REQUIREPASS, Kind::Text, ""),
     fixed("aclfile", ""),
-    fixed("activedefrag", "no"),
-    fixed("activerehashing", "yes"),
-    fixed("always-show-logo", "no"),
+    hint("activedefrag", Kind::Bool, "no"),
+    hint("activerehashing", Kind::Bool, "yes"),
+    fixed_of("always-show-logo", Kind::Bool, "no"),
+    hint("aof-load-truncated", Kind::Bool, "yes"),
+    hint("aof-rewrite-incremental-fsync", Kind::Bool, "yes"),
+    hint("aof-use-rdb-preamble", Kind::Bool, "yes"),
     fixed("appendfilename", "appendonly.aof"),
-    fixed("appendfsync", "everysec"),
-    fixed("appendonly", "yes"),
-    fixed("auto-aof-rewrite-min-size", "67108864"),
-    fixed("auto-aof-rewrite-percentage", "100"),
+    fixed_of("appendfsync", Choice(&["everysec", "always", "no"]), "everysec"),
+    fixed_of("appendonly", Kind::Bool, "yes"),
+    hint("auto-aof-rewrite-min-size", Memory(0, BYTES_MAX), "67108864"),
+    hint("auto-aof-rewrite-percentage", Integer(0, INT_MAX), "100"),
     fixed("bind", "* -::*"),
     // A script has a budget of instructions; nobody is refused meanwhile.
     known_as(fixed("busy-reply-threshold", "5000"), "lua-time-limit"),
-    fixed("cluster-enabled", "no"),
-    fixed("daemonize", "no"),
+    fixed_of("cluster-enabled", Kind::Bool, "no"),
+    fixed_of("daemonize", Kind::Bool, "no"),
     fixed("databases", "16"),
     fixed("dbfilename", "dump.rdb"),
     fixed("dir", "/"),
-    fixed("dynamic-hz", "yes"),
-    fixed("hz", "10"),
+    hint("dynamic-hz", Kind::Bool, "yes"),
+    hint("hz", Integer(0, INT_MAX), "10"),
     fixed("io-threads", "1"),
-    fixed("lazyfree-lazy-eviction", "no"),
-    fixed("lazyfree-lazy-expire", "no"),
-    fixed("lazyfree-lazy-server-del", "no"),
-    fixed("lazyfree-lazy-user-del", "no"),
-    fixed("lazyfree-lazy-user-flush", "no"),
-    fixed("list-compress-depth", "0"),
+    hint("lazyfree-lazy-eviction", Kind::Bool, "no"),
+    hint("lazyfree-lazy-expire", Kind::Bool, "no"),
+    hint("lazyfree-lazy-server-del", Kind::Bool, "no"),
+    hint("lazyfree-lazy-user-del", Kind::Bool, "no"),
+    hint("lazyfree-lazy-user-flush", Kind::Bool, "no"),
+    hint("list-compress-depth", Integer(0, INT_MAX), "0"),
     fixed("logfile", ""),
-    // Each process has its own, in its configuration file.
-    fixed("loglevel", "notice"),
-    fixed("maxmemory-eviction-tenacity", "10"),
+    hint("maxmemory-eviction-tenacity", Integer(0, 100), "10"),
+    hint("no-appendfsync-on-rewrite", Kind::Bool, "no"),
     fixed("port", "0"),
-    fixed("protected-mode", "no"),
-    fixed("rdbchecksum", "yes"),
-    fixed("rdbcompression", "yes"),
-    known_as(fixed("replica-read-only", "yes"), "slave-read-only"),
+    fixed_of("protected-mode", Kind::Bool, "no"),
+    hint("rdb-save-incremental-fsync", Kind::Bool, "yes"),
+    hint("rdbchecksum", Kind::Bool, "yes"),
+    hint("rdbcompression", Kind::Bool, "yes"),
+    known_as(fixed_of("replica-read-only", Kind::Bool, "yes"), "slave-read-only"),
     fixed("replicaof", ""),
-    fixed("save", ""),
-    fixed("stop-writes-on-bgsave-error", "yes"),
+    hint("repl-backlog-size", Memory(1, BYTES_MAX), "1048576"),
+    hint("repl-backlog-ttl", Integer(0, INT_MAX), "3600"),
+    hint("repl-diskless-sync", Kind::Bool, "yes"),
+    hint("repl-diskless-sync-delay", Integer(0, INT_MAX), "5"),
+    hint("repl-timeout", Integer(1, INT_MAX), "60"),
+    known_as(hint("replica-lazy-flush", Kind::Bool, "no"), "slave-lazy-flush"),
+    hint("stop-writes-on-bgsave-error", Kind::Bool, "yes"),
     fixed("tls-port", "0"),
     fixed("unixsocket", ""),
 ];

@@ -25,6 +25,8 @@ fn every_setting_has_a_reader() {
         .collect();
     let unread: Vec<String> = holdfast_proto::parameters::settings()
         .map(|parameter| parameter.name.replace('-', "_"))
+        // These are read through `ClusterSettings::save_points`.
+        .filter(|field| !["save", "rdb_save_points"].contains(&field.as_str()))
         .filter(|field| !readers.contains(&format!("settings.{field}")))
         .collect();
     assert!(unread.is_empty(), "nobody reads {unread:?}");

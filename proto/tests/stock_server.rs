@@ -308,6 +308,10 @@ const VALUES: &[&str] = &[
 const NOT_COMPARED: &[&str] = &[
     // Differ by version.
     "maxmemory-samples",
+    // 7.0 lacks `nothing`.
+    "loglevel",
+    // A point needs at least one write, and the error says so.
+    "save",
     // Would end the comparison or depend on the machine.
     "maxclients",
     "requirepass",

@@ -20,6 +20,7 @@ use anyhow::Context as _;
 use bytes::{Bytes, BytesMut};
 use holdfast_platform::beats::Alarm;
 use holdfast_platform::clock::until_next;
+use holdfast_platform::log_filter;
 use holdfast_platform::mtls::Mtls;
 use holdfast_platform::tls::TlsSettings;
 use holdfast_platform::usage::Usage;
@@ -160,6 +161,7 @@ async fn serve(start: WorkerStart) -> anyhow::Result<()> {
     let strangers_max = start.core.strangers_max;
     let mut core = WorkerCore::new(start.core, start.id, start.topology, clock::now());
     core.share_limits(start.limits);
+    log_filter::set(core.log_directives());
     let shell = Rc::new(Shell {
         index: start.index,
         core: RefCell::new(core),
@@ -231,6 +233,7 @@ async fn obey(shell: &Rc<Shell>, inbox: &mut mpsc::UnboundedReceiver<ToWorker>) 
         match message {
             ToWorker::Topology(topology) => {
                 shell.core.borrow_mut().topology(topology, clock::now());
+                log_filter::set(shell.core.borrow().log_directives());
                 shell.settle(None);
             }
             ToWorker::NewSession(worker) => {

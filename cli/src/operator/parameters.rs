@@ -29,7 +29,10 @@ pub(super) async fn run(command: &ParametersCommand, cluster: &ClusterArgs) -> a
         ParametersCommand::Get { pattern } => {
             let spec = present(cluster).await?;
             let found: BTreeMap<&str, String> = parameters::all()
-                .filter(|p| p.scope != Scope::Fixed && p.name != parameters::REQUIREPASS)
+                .filter(|p| {
+                    !matches!(p.scope, Scope::Fixed | Scope::Hint)
+                        && p.name != parameters::REQUIREPASS
+                })
                 .filter(|p| glob::matches(pattern.as_bytes(), p.name.as_bytes()))
                 .map(|p| {
                     let set = spec.settings.get(p.name).cloned();

@@ -96,6 +96,7 @@ impl Engine {
         if saw_due {
             out.truncate(start);
             self.space.effects.list.clear();
+            self.space.effects.nested_calls.clear();
             return ReadOutcome::Expired;
         }
         if is_blocked {

@@ -301,7 +301,10 @@ impl Engine {
         }
         command.run(&mut ctx, args);
         self.holding.skipped += ctx.reply.skipped();
-        let (len, blocked) = (ctx.reply.len(), ctx.blocked);
+        let (len, failed, blocked) = (ctx.reply.len(), ctx.reply.is_error(), ctx.blocked);
+        if place.in_exec {
+            self.space.effects.count_nested(command.spec.index, failed);
+        }
         self.space.scripting.queue.replied(len, alike);
         blocked
     }

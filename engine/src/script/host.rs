@@ -239,6 +239,9 @@ impl Host {
         self.execute(spec, args, meter)?;
         if let Some(space) = &mut self.space {
             space.effects.called(self.db, args);
+            if !self.on_trial {
+                space.effects.count_nested(spec.index, self.reply.starts_with(b"-"));
+            }
         }
         Ok(())
     }

@@ -2,6 +2,7 @@
 
 mod flow;
 mod orders;
+mod progress;
 mod remedies;
 
 use super::Shell;
@@ -36,6 +37,7 @@ use holdfast_proto::ranges::Ranges;
 use holdfast_proto::rng::Rng;
 use holdfast_proto::v1;
 use orders::Awaited;
+use progress::SyncPoints;
 use remedies::{Aftermath, Seen, decisions_in};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::Ordering;
@@ -95,6 +97,7 @@ pub(crate) struct Group {
     trail: Trail,
     /// Each entry is synced before it counts as persisted.
     synced: bool,
+    sync_points: SyncPoints,
     /// Nothing is to survive a loss of power.
     volatile: bool,
     /// The number of the last recovery that is known to lose nothing.
@@ -158,6 +161,7 @@ impl Group {
             synced: parts.persistence == v1::PersistenceMode::AofAlways,
             volatile: parts.persistence == v1::PersistenceMode::None,
             lossless: parts.recovery.lossless.then_some(parts.recovery.number),
+            sync_points: SyncPoints::default(),
             last_count: 0,
             gather_until: None,
             followers: BTreeMap::new(),
@@ -665,6 +669,7 @@ impl Group {
                 self.note_committed(entry);
             }
         }
+        self.sync_points.note_committed(&committed);
         for (place, at) in decisions_in(&committed) {
             if let Some(first) = place.backlog_from() {
                 self.handle.shared.backlog.decide(first, at);

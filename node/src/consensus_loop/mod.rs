@@ -33,7 +33,7 @@ use holdfast_consensus::transport::{TransportEvents, TransportHandle};
 use holdfast_consensus::{LogWrite, Outputs};
 use holdfast_platform::ticks::{BEAT, Ticks};
 use holdfast_platform::{clock, faults};
-use holdfast_proto::ids::{NodeId, RaftId, ShardId};
+use holdfast_proto::ids::{NodeId, RaftId, ShardId, Term};
 use holdfast_proto::level::LEVEL_MIN;
 use holdfast_proto::ranges::Ranges;
 use holdfast_proto::v1;
@@ -284,6 +284,13 @@ impl ConsensusLoop {
             ToConsensus::ReadIndex { shard, token } => {
                 self.with(shard, |group, _| group.replica.request_read(now, token));
             }
+            ToConsensus::Progress { shard, question } => match self.groups.get_mut(&shard) {
+                Some(group) => group.answer_progress(now, &mut self.shell, question),
+                None => {
+                    let replies = &mut self.shell.replies;
+                    replies.not_primary(question.worker, question.tag, Term(0), NodeId(0));
+                }
+            },
             ToConsensus::Tell(event) => self.shell.event(event),
             ToConsensus::Applied { shard, index } => {
                 self.with(shard, |group, _| group.replica.applied(now, index));

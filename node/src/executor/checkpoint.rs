@@ -14,7 +14,6 @@ use holdfast_platform::clock;
 use holdfast_platform::room::{Earmark, Room};
 use holdfast_proto::ids::LogIndex;
 use holdfast_proto::parameters::SavePoints;
-use holdfast_proto::v1;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -75,15 +74,29 @@ enum State {
     Finishing,
 }
 
+/// A client's SAVE, BGSAVE or BGREWRITEAOF.
+#[derive(Clone, Copy)]
+struct Request {
+    /// The checkpoint is to cover this entry.
+    index: LogIndex,
+    /// What LASTSAVE said before.
+    lastsave_unix_s: u64,
+}
+
 /// The checkpoints of one replica.
 pub(super) struct CheckpointJob {
     folder: PathBuf,
     state: State,
     wanted: bool,
+    /// The latest one, until a checkpoint covers it.
+    request: Option<Request>,
     /// See [`Self::want_behind`].
     wanted_behind: Option<LogIndex>,
     answers: Vec<Answer>,
     last_index: LogIndex,
+    /// Of the one under way, or the last one.
+    begun: Instant,
+    last_duration: Option<Duration>,
     last_end: Instant,
     last_unix_s: u64,
     retry_at: Option<Instant>,
@@ -101,7 +114,7 @@ pub(super) struct CheckpointJob {
     has_peak: bool,
     /// So many checkpoints in a row came behind one, up to [`PEAKS_MAX`].
     peaks: u32,
-    save_points: Option<SavePoints>,
+    save_points: SavePoints,
     earmark: Arc<Earmark>,
     /// What the ones that failed since the last were to free.
     unsaved_log_bytes: u64,
@@ -126,9 +139,12 @@ impl CheckpointJob {
             folder,
             state: State::Idle,
             wanted: false,
+            request: None,
             wanted_behind: None,
             answers: Vec::new(),
             last_index,
+            begun: clock::instant(),
+            last_duration: None,
             last_end: clock::instant(),
             last_unix_s: clock::wall_ms() / 1000,
             retry_at: pause.map(|pause| clock::instant() + pause),
@@ -140,7 +156,7 @@ impl CheckpointJob {
             replay: Duration::ZERO,
             has_peak: false,
             peaks: 0,
-            save_points: None,
+            save_points: SavePoints::default(),
             earmark: Arc::new(Earmark::new(room)),
             unsaved_log_bytes: 0,
             begun_bytes: 0,
@@ -148,13 +164,40 @@ impl CheckpointJob {
         }
     }
 
-    pub(super) fn configure(&mut self, spec: &v1::ClusterSpec, points: &SavePoints) {
-        self.save_points = (spec.persistence() == v1::PersistenceMode::Rdb).then(|| points.clone());
+    pub(super) fn configure(&mut self, points: SavePoints) {
+        self.save_points = points;
     }
 
     pub(super) fn want(&mut self, answer: Option<Answer>) {
         self.wanted = true;
         self.answers.extend(answer);
+    }
+
+    /// The entry at `index` has a [`holdfast_proto::inquiry::checkpoint_request`].
+    pub(super) fn request(&mut self, index: LogIndex, lastsave_unix_s: u64) {
+        self.request = Some(Request { index, lastsave_unix_s });
+    }
+
+    pub(super) fn is_requested(&self) -> bool {
+        self.request.is_some()
+    }
+
+    /// The fields of INFO that do not always have a value.
+    pub(super) fn optional_metrics(&self) -> impl Iterator<Item = (&'static str, u64)> {
+        let running_for = self.is_running().then(|| clock::since(self.begun));
+        let fields = [
+            ("checkpoint_requested_index", self.request.map(|it| it.index.0)),
+            ("lastsave_before_request", self.request.map(|it| it.lastsave_unix_s)),
+            ("checkpoint_running_s", running_for.map(|it| it.as_secs())),
+            ("last_checkpoint_took_s", self.last_duration.map(|it| it.as_secs())),
+        ];
+        fields.into_iter().filter_map(|(name, value)| Some((name, value?)))
+    }
+
+    /// `last_index` has advanced.
+    fn note_saved(&mut self) {
+        self.last_unix_s = clock::wall_ms() / 1000;
+        self.request.take_if(|request| request.index <= self.last_index);
     }
 
     /// This entry has set a record aside. Only the mark tells a replay so in time, and a restart of the machine takes that.
@@ -201,6 +244,7 @@ impl CheckpointJob {
     /// A checkpoint from elsewhere took the place of the state.
     pub(super) fn restored(&mut self, index: LogIndex) {
         self.last_index = index;
+        self.note_saved();
         // The one that they waited for was given up.
         self.wanted |= !self.answers.is_empty();
         self.count_anew();
@@ -319,7 +363,11 @@ impl CheckpointJob {
         let hides_peak = self.has_peak
             && clock::since(self.last_end) >= replay_max * ((1 << self.peaks) - 1)
             && self.expected_len(used_memory) <= room.left_for_checkpoints();
+        // Scripts wait for LASTSAVE to change, which counts in seconds.
+        let is_requested =
+            self.request.is_some_and(|it| it.lastsave_unix_s != clock::wall_ms() / 1000);
         if self.wanted
+            || is_requested
             || self.log_bytes >= log_bytes_max(used_memory, room)
             || self.replay >= replay_max
             || hides_peak
@@ -330,7 +378,7 @@ impl CheckpointJob {
             return true;
         }
         let since = clock::since(self.last_end).as_secs();
-        self.save_points.as_ref().is_some_and(|points| points.is_due(since, self.changes))
+        self.save_points.is_due(since, self.changes)
     }
 }
 
@@ -450,6 +498,7 @@ impl Executor {
             return;
         }
         let index = self.applied;
+        self.checkpoint.begun = clock::instant();
         self.checkpoint.begun_bytes = self.shared.used_memory.load(Ordering::Relaxed);
         let (mut outlet, receiver) =
             Outlet::new(Arc::clone(&self.shared), self.node.memory_bytes, self.memory.shards());
@@ -529,7 +578,8 @@ impl Executor {
             Ok(file) => {
                 self.checkpoint.last_index = self.checkpoint.last_index.max(file.index);
                 self.checkpoint.last_end = clock::instant();
-                self.checkpoint.last_unix_s = clock::wall_ms() / 1000;
+                self.checkpoint.last_duration = Some(clock::since(self.checkpoint.begun));
+                self.checkpoint.note_saved();
                 (self.checkpoint.retry_at, self.checkpoint.told_unloadable) = (None, false);
                 self.checkpoint.last_bytes = (self.checkpoint.begun_bytes, file.len_bytes);
                 self.checkpoint.too_slow = 0;

@@ -1,6 +1,7 @@
 //! Commands that a node answers itself, about one replica: the proxy asks every shard and merges.
 //!
 //! * `INFO`: a bulk string of `field:value` lines (fields in [`Executor::info`]);
+//! * `INFO progress [sync]`: see [`holdfast_proto::inquiry`];
 //! * `SLOWLOG GET [count] | LEN | RESET`: as Redis answers;
 //! * `PUBSUB …`: of all workers, as far as they are linked to this node;
 //! * `CLUSTER COUNTKEYSINSLOT slot`, `CLUSTER GETKEYSINSLOT slot count`: of database 0, as in a Redis
@@ -14,11 +15,14 @@
 use super::Executor;
 use crate::allocator::{growth_bytes_max, surges};
 use crate::links::{TOO_LONG, begin_answer, finish_answer};
+use crate::messages::{ProgressQuestion, ToConsensus};
 use crate::shard_shared::Follower;
+use holdfast_platform::usage::Usage;
 use holdfast_proto::acl::split_caller;
 use holdfast_proto::frame::push::Topic;
 use holdfast_proto::frame::{AnswerStatus, FRAME_LEN_MAX, ReadHeader};
 use holdfast_proto::ids::WorkerId;
+use holdfast_proto::inquiry;
 use holdfast_proto::resp::{encode, parse_array};
 use smallvec::SmallVec;
 use std::fmt::Write as _;
@@ -28,6 +32,9 @@ use std::sync::atomic::Ordering;
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum NodeCommand {
     Info,
+    Progress {
+        wants_sync: bool,
+    },
     SlowlogGet(usize),
     SlowlogLen,
     SlowlogReset,
@@ -50,7 +57,7 @@ const SLOWLOG_GET_DEFAULT: usize = 10;
 impl NodeCommand {
     /// Neither the work nor the reply depends on what clients have made, so it may go ahead of reads that wait for their turn.
     pub(super) fn is_short(&self) -> bool {
-        matches!(self, Self::Info | Self::MemoryStats)
+        matches!(self, Self::Info | Self::Progress { .. } | Self::MemoryStats)
     }
 
     /// Costs a comparison of a few bytes for every other command.
@@ -68,6 +75,9 @@ impl NodeCommand {
         let is = |i: usize, name: &str| {
             args.get(i).is_some_and(|a| a.eq_ignore_ascii_case(name.as_bytes()))
         };
+        if is(0, "info") && is(1, inquiry::PROGRESS) {
+            return Some(Self::Progress { wants_sync: is(2, inquiry::SYNC) });
+        }
         if is(0, "info") {
             return Some(Self::Info);
         }
@@ -150,6 +160,11 @@ impl Executor {
         let mut reply = Vec::new();
         match command {
             NodeCommand::Info => encode::bulk(&mut reply, self.info().as_bytes()),
+            &NodeCommand::Progress { wants_sync } => {
+                let (shard, applied) = (self.shared.shard, self.applied);
+                let question = ProgressQuestion { worker: to, tag: read.tag, applied, wants_sync };
+                return self.node.consensus.send(ToConsensus::Progress { shard, question });
+            }
             NodeCommand::MemoryStats => self.memory_stats(&mut reply),
             NodeCommand::SlowlogLen => encode::integer(&mut reply, self.slowlog.len() as i64),
             NodeCommand::SlowlogReset => {
@@ -210,6 +225,10 @@ impl Executor {
             ("checkpoint_index", load(&self.shared.checkpoint_index)),
             ("cluster_time_ms", self.engine.time_ms()),
             ("used_memory", load(&self.shared.used_memory)),
+            ("used_memory_peak", load(&self.shared.used_memory_peak)),
+            ("uncounted_memory", load(&self.shared.uncounted_memory)),
+            ("node_used_memory", self.node.shards.used_memory()),
+            ("node_resident_memory", Usage::now().resident_bytes),
             ("keys", load(&self.shared.keys)),
             ("keyspace_hits", load(&counters.hits)),
             ("keyspace_misses", load(&counters.misses)),
@@ -220,6 +239,8 @@ impl Executor {
             ("commands_read", load(&counters.reads)),
             ("blocked_clients", stats.blocked_commands),
             ("blocking_keys", stats.awaited_keys),
+            ("blocking_keys_on_nokey", stats.keys_awaited_by_groups),
+            ("blocked_with_timeout", stats.blocked_with_timeout),
             ("number_of_cached_scripts", stats.scripts),
             ("used_memory_scripts_eval", stats.scripts_bytes),
             ("number_of_functions", stats.functions),
@@ -229,8 +250,11 @@ impl Executor {
             ("checkpoint_in_progress", u64::from(self.checkpoint.is_running())),
             ("last_checkpoint_unix_s", self.checkpoint.last_unix_s()),
             ("changes_since_checkpoint", self.checkpoint.changes()),
+            ("checkpoints", load(&counters.checkpoints)),
+            ("checkpoint_failed", self.shared.fails_checkpoints.load(Ordering::Relaxed).into()),
+            ("disk_full", self.shared.is_out_of_room().into()),
         ];
-        for (name, value) in fields {
+        for (name, value) in fields.into_iter().chain(self.checkpoint.optional_metrics()) {
             let _ = writeln!(text, "{name}:{value}\r");
         }
         let role = if self.shared.is_serving() { "primary" } else { "replica" };

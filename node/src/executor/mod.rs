@@ -48,10 +48,11 @@ use holdfast_platform::clock;
 use holdfast_platform::faults::{self, Point};
 use holdfast_proto::events::EventClasses;
 use holdfast_proto::frame::{
-    BATCH_HEADER_LEN, BatchHeader, RECORD_HEADER_LEN, RecordHeader, RecordOp, sets_aside,
+    BATCH_HEADER_LEN, BatchHeader, RECORD_HEADER_LEN, RecordHeader, RecordOp, flags, sets_aside,
 };
 use holdfast_proto::glob::Allowance;
 use holdfast_proto::ids::{LogIndex, WorkerId};
+use holdfast_proto::inquiry::parse_checkpoint_request;
 use holdfast_proto::level::{LEVEL_MIN, describe_unknown};
 use holdfast_proto::parameters::ClusterSettings;
 use holdfast_proto::v1;
@@ -286,7 +287,8 @@ impl Executor {
     /// Nothing falls due with time alone.
     fn is_idle(&self) -> bool {
         let expires = self.shared.counters.expires.load(Ordering::Relaxed);
-        let has_duties = self.primary && (expires > 0 || self.memory.is_evicting());
+        let has_duties = self.primary && (expires > 0 || self.memory.is_evicting())
+            || self.checkpoint.is_requested();
         self.reads.parked() == 0 && self.trials.is_empty() && !has_duties
     }
 
@@ -558,6 +560,7 @@ impl Executor {
                     return self.break_off(place, is_attempt);
                 }
             }
+            self.deliver_nested_calls(header.worker);
             if !self.outcomes.effects.is_empty() {
                 self.deliver_effects(entry.place(), &mut ordinal, &header);
             }
@@ -579,6 +582,11 @@ impl Executor {
                     _ => {}
                 }
             } else if header.op == RecordOp::Command {
+                if header.flags & flags::KEYLESS != 0
+                    && let Some(lastsave_unix_s) = parse_checkpoint_request(body)
+                {
+                    self.checkpoint.request(entry.index, lastsave_unix_s);
+                }
                 let answer = self.outcomes.completions.get(answer);
                 let request = (header.worker, header.tag);
                 clock = self.slowlog.observe_write(clock, body, request, answer, is_repeated);
@@ -731,7 +739,7 @@ impl Executor {
         }
         self.slowlog.configure(&self.settings);
         self.slot_usage.enable(clock::instant(), self.settings.cluster_slot_stats_enabled);
-        self.checkpoint.configure(spec, &self.settings.rdb_save_points);
+        self.checkpoint.configure(self.settings.save_points(spec.persistence()));
         self.configure_memory(spec.memory_divisor());
         self.limits = EngineLimits::of_settings(&self.settings, None);
         self.events = self.settings.notify_keyspace_events.effective();
@@ -754,6 +762,9 @@ impl Executor {
             .uncounted_memory
             .store(self.engine.uncounted_memory() as u64, Ordering::Relaxed);
         let used = self.engine.memory_used() as u64;
+        if used > self.shared.used_memory_peak.load(Ordering::Relaxed) {
+            self.shared.used_memory_peak.store(used, Ordering::Relaxed);
+        }
         if used / GROWTH_BYTES
             > self.shared.used_memory.swap(used, Ordering::Relaxed) / GROWTH_BYTES
         {

@@ -12,7 +12,8 @@ use holdfast_engine::Effect;
 use holdfast_platform::clock;
 use holdfast_proto::events::EventClasses;
 use holdfast_proto::frame::push::{
-    Message, Origin, Source, Topic, push_called, push_denied, push_message, push_origin,
+    Message, Origin, Source, Topic, push_called, push_denied, push_message, push_nested_calls,
+    push_origin,
 };
 use holdfast_proto::frame::{AnswerStatus, ReadHeader, RecordHeader, flags};
 use holdfast_proto::glob::{self, Allowance};
@@ -164,6 +165,19 @@ impl Executor {
         effects.clear();
         effects.shrink_to(Effect::KEPT_MAX);
         self.outcomes.effects = effects;
+    }
+
+    /// Tells a worker what its client's script or transaction has just run, for `INFO commandstats`.
+    #[inline]
+    pub(super) fn deliver_nested_calls(&mut self, worker: WorkerId) {
+        let calls = self.engine.take_nested_calls();
+        if calls.len() > 0
+            && self.primary
+            && self.replies.wants_nested_calls(worker)
+            && let Some(out) = self.replies.output(worker)
+        {
+            push_nested_calls(out, calls);
+        }
     }
 
     /// What a worker is told of its client's script ahead of the answer: what it ran, if somebody watches

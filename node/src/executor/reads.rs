@@ -424,6 +424,7 @@ impl Executor {
                 if self.engine.has_read_effects() {
                     self.deliver_read_effects(worker, read.tag, start);
                 }
+                self.deliver_nested_calls(worker);
                 if read.flags & flags::TRACK != 0 {
                     self.remember_reader(worker, body);
                 }

@@ -105,6 +105,7 @@ pub(crate) struct Link {
     closed: AtomicBool,
     wants_moments: AtomicBool,
     wants_slow: AtomicBool,
+    wants_nested_calls: AtomicBool,
     changed: Notify,
     ended: Notify,
 }
@@ -144,6 +145,7 @@ impl Link {
             closed: AtomicBool::new(false),
             wants_moments: AtomicBool::new(false),
             wants_slow: AtomicBool::new(false),
+            wants_nested_calls: AtomicBool::new(false),
             changed: Notify::new(),
             ended: Notify::new(),
         })
@@ -205,6 +207,11 @@ impl Link {
     /// Its worker understands [`Response::Slow`].
     pub(crate) fn want_slow(&self) {
         self.wants_slow.store(true, Ordering::Relaxed);
+    }
+
+    /// Its worker understands [`Response::NestedCalls`].
+    pub(crate) fn want_nested_calls(&self) {
+        self.wants_nested_calls.store(true, Ordering::Relaxed);
     }
 
     /// Something has come behind the hello, so the worker has had the answer to that.

@@ -211,6 +211,11 @@ impl Replies {
         self.gathered(worker).is_some_and(|out| out.link.wants_slow.load(Ordering::Relaxed))
     }
 
+    /// See [`Link::want_nested_calls`].
+    pub(crate) fn wants_nested_calls(&mut self, worker: WorkerId) -> bool {
+        self.gathered(worker).is_some_and(|out| out.link.wants_nested_calls.load(Ordering::Relaxed))
+    }
+
     /// Bytes that wait to be written to a worker.
     pub(crate) fn backlog(&mut self, worker: WorkerId) -> usize {
         self.gathered(worker).map_or(0, |out| out.parcel.len() + out.link.backlog())

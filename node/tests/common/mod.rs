@@ -356,6 +356,7 @@ impl Link {
             cluster_id: CLUSTER,
             secret: SECRET,
             worker: WorkerId(worker),
+            nested_calls: false,
             founding: holdfast_proto::topology::Founding(founding),
             node: holdfast_proto::ids::NodeId(node),
         })?;

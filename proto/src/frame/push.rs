@@ -253,6 +253,39 @@ pub fn push_denied(out: &mut Vec<u8>, tag: u64, object: Denied, name: &[u8]) {
     out.put_slice(name);
 }
 
+/// How often a script or transaction has run a command.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct NestedCalls {
+    /// Its index in the table.
+    pub command: u16,
+    pub calls: u32,
+    /// Those that were answered with an error.
+    pub failed: u32,
+}
+
+impl NestedCalls {
+    const LEN: usize = 2 + 4 + 4;
+
+    /// The elements of a [`Response::NestedCalls`](super::Response::NestedCalls).
+    pub fn decode_all(counts: &[u8]) -> impl Iterator<Item = Self> {
+        counts.as_chunks::<{ Self::LEN }>().0.iter().map(|element| {
+            let mut rest = &element[..];
+            Self { command: rest.get_u16_le(), calls: rest.get_u32_le(), failed: rest.get_u32_le() }
+        })
+    }
+}
+
+/// Appends the frame of the commands that a script or transaction has run.
+pub fn push_nested_calls(out: &mut Vec<u8>, all: impl ExactSizeIterator<Item = NestedCalls>) {
+    out.put_u32_le((1 + all.len() * NestedCalls::LEN) as u32);
+    out.put_u8(super::KIND_NESTED_CALLS);
+    for NestedCalls { command, calls, failed } in all {
+        out.put_u16_le(command);
+        out.put_u32_le(calls);
+        out.put_u32_le(failed);
+    }
+}
+
 /// Appends the frame of a request that the slow log has.
 pub fn push_slow(out: &mut Vec<u8>, tag: u64, entry: u64) {
     out.put_u32_le(1 + 8 + 8);

@@ -26,6 +26,7 @@ fn requests() -> Vec<Request> {
             cluster_id: [1; 16],
             secret: [2; 32],
             worker: WorkerId(5),
+            nested_calls: true,
             founding: Founding(6),
             node: NodeId(7),
         },
@@ -125,6 +126,7 @@ fn responses_round_trip() {
         Response::Invalidate { keys: Bytes::new() },
         Response::Denied { tag: 5, object: push::Denied::Key, name: Bytes::from_static(b"k") },
         Response::Slow { tag: 5, entry: 6 },
+        Response::NestedCalls { counts: Bytes::from_static(&[1; 10]) },
         Response::Called { db: 300, command: Bytes::from_static(b"c") },
     ];
     let mut wire = BytesMut::new();

@@ -1,4 +1,4 @@
-//! The setting `rdb-save-points`.
+//! The settings `rdb-save-points` and `save`.
 
 use super::kind::{BadValue, refuse};
 use std::fmt;
@@ -15,6 +15,15 @@ impl SavePoints {
             Some((pairs, [])) => Ok(Self(pairs.to_vec())),
             _ => refuse(format!("'{text}' is not pairs of SECONDS WRITES, each at least 1")),
         }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(super) fn union(&self, other: &Self) -> Self {
+        let added = other.0.iter().filter(|point| !self.0.contains(point));
+        Self(self.0.iter().chain(added).copied().collect())
     }
 
     /// Whether a checkpoint is due so many seconds and writes after the last.

@@ -173,6 +173,9 @@ words! {
     /// `enable-debug-command`.
     DebugCommand { No = "no", Yes = "yes", Local = "local", }
 
+    /// `loglevel`.
+    LogLevel { Debug = "debug", Verbose = "verbose", Notice = "notice", Warning = "warning", Nothing = "nothing", }
+
     /// `maxmemory-policy`: what goes when memory is short.
     EvictPolicy {
         VolatileLru = "volatile-lru",
@@ -183,6 +186,18 @@ words! {
         AllKeysLfu = "allkeys-lfu",
         AllKeysRandom = "allkeys-random",
         NoEviction = "noeviction",
+    }
+}
+
+impl LogLevel {
+    /// The directives for `tracing` that take the place of a process's own; `None`: those hold.
+    pub fn directives(self) -> Option<&'static str> {
+        match self {
+            Self::Debug | Self::Verbose => Some("info,holdfast=debug"),
+            Self::Notice => None,
+            Self::Warning => Some("warn"),
+            Self::Nothing => Some("off"),
+        }
     }
 }
 

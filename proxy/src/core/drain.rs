@@ -44,6 +44,7 @@ impl WorkerCore {
         client.parked = None;
         client.close_when_answered();
         client.closing = client.outstanding() == 0;
+        self.end_replication_wait(index, None);
         self.clients.mark(index);
     }
 }

@@ -34,15 +34,16 @@ pub(crate) use commands::{SILENCE, only_reads};
 pub use drain::Drain;
 pub use rates::SharedLimits;
 pub use respond::TOO_MANY_CLIENTS;
-pub use stats::{CommandStats, Stats};
+pub use stats::{CommandStats, Stats, Traffic};
 pub use upstream::{LatestMoment, Outage as OutageReport};
 
 use crate::core::index::{ClientIndex, LinkIndex};
 use bytes::{Buf, Bytes, BytesMut};
 use clients::{Client, Clients, Next, Stall};
 use commands::{
-    Census, LatencyMonitor, Locator, Monitors, Proposal, PubSub, RefusalLog, Scatters, Scripts,
-    Sleepers, SlowRequests, SnapshotRead, TrackingTable, Users, WorkersAsk,
+    Census, Inquiries, LatencyMonitor, Locator, Monitors, Proposal, PubSub, ReadOnlyFunctions,
+    RefusalLog, Scatters, Scripts, Sleepers, SlowRequests, SnapshotRead, TrackingTable, Users,
+    WorkersAsk,
 };
 use holdfast_platform::usage::Usage;
 use holdfast_proto::frame::push::Topic;
@@ -212,6 +213,8 @@ pub struct WorkerCore {
     workers_asks: Slab<WorkersAsk>,
     proposals: Slab<Proposal>,
     sleepers: Sleepers,
+    inquiries: Inquiries,
+    readonly_functions: ReadOnlyFunctions,
     rng: Rng,
 
     stats: Stats,
@@ -221,9 +224,8 @@ pub struct WorkerCore {
     usage: Usage,
     /// When the clients were looked through last.
     idle_check_us: u64,
-    /// Commands at that look, and the rate since the one before.
-    commands_at_check: u64,
-    ops_per_second: u64,
+    /// The totals at that look.
+    traffic_at_check: Traffic,
     actions: Vec<Action>,
 }
 
@@ -279,12 +281,13 @@ impl WorkerCore {
             proposals: Slab::new(),
             sleepers: Sleepers::default(),
             rng,
+            inquiries: Inquiries::default(),
+            readonly_functions: ReadOnlyFunctions::default(),
             stats: Stats::default(),
             others_stats: Stats::default(),
             usage: Usage::default(),
             idle_check_us: 0,
-            commands_at_check: 0,
-            ops_per_second: 0,
+            traffic_at_check: Traffic::default(),
             actions: Vec::new(),
             config,
         };
@@ -635,6 +638,7 @@ impl WorkerCore {
             Response::Invalidate { keys } => self.handle_invalidate(keys),
             Response::Denied { tag, object, name } => self.handle_denied(tag, object, &name),
             Response::Called { db, command } => self.handle_called(db, &command),
+            Response::NestedCalls { counts } => self.stats.count_nested(&counts),
             Response::Slow { tag, entry } => self.handle_slow(tag, entry),
             about_link => self.upstream.handle_frame(link, &about_link),
         }
@@ -721,6 +725,7 @@ impl WorkerCore {
             Owner::Snapshot { index, part, .. } => {
                 self.snapshot_answered(index as usize, part as usize, payload);
             }
+            Owner::Inquiry { id } => self.inquiry_answered(id, request.shard, payload),
             Owner::Lookup { index } => self.lookup_answered(index, payload),
             Owner::Queued { client, generation, position } => {
                 self.queued_answered(client, generation, position, payload);
@@ -810,6 +815,7 @@ impl WorkerCore {
         self.confirm_subscriptions();
         self.pubsub.tick(self.now_us);
         self.wake_sleepers();
+        self.tick_inquiries();
         self.review_bookings();
         self.release_throttled(self.now_us);
         self.pay_local_debt();
@@ -826,7 +832,7 @@ impl WorkerCore {
 
     /// No command has come for a second or more.
     pub fn is_at_rest(&self) -> bool {
-        self.ops_per_second == 0 && self.stats.commands == self.commands_at_check
+        self.stats.per_second.commands == 0 && self.stats.commands == self.traffic_at_check.commands
     }
 
     /// Once a second: closes idle clients and measures the rate of commands.
@@ -835,9 +841,7 @@ impl WorkerCore {
             return;
         }
         let elapsed_us = self.now_us - self.idle_check_us;
-        let commands = self.stats.commands.saturating_sub(self.commands_at_check);
-        self.ops_per_second = commands * 1_000_000 / elapsed_us.max(1);
-        self.commands_at_check = self.stats.commands;
+        self.stats.measure_rates(&mut self.traffic_at_check, elapsed_us);
         self.idle_check_us = self.now_us;
         self.review_turns();
         self.clients.measure_paces();
@@ -875,13 +879,17 @@ impl WorkerCore {
         self.stats.slow_clients_cut = self.clients.output_limits.cut;
         self.tracking.count(&mut self.stats);
         let stats = &mut self.stats;
-        (stats.clients_blocked, stats.clients_subscribed) = (0, 0);
+        (stats.clients_blocked, stats.clients_subscribed) = (self.inquiries.blocked_clients(), 0);
+        (stats.clients_bytes, stats.input_bytes_max, stats.output_bytes_max) = (0, 0, 0);
         (stats.clients_watching, stats.watched_keys) = (0, 0);
         for (_, client) in self.clients.iter() {
             stats.clients_blocked += usize::from(client.is_blocked());
             stats.clients_subscribed += usize::from(client.is_subscriber());
             stats.clients_watching += usize::from(client.watched_keys() > 0);
             stats.watched_keys += client.watched_keys();
+            stats.clients_bytes += size_of_val(client) + client.held_bytes();
+            stats.input_bytes_max = stats.input_bytes_max.max(client.input.len());
+            stats.output_bytes_max = stats.output_bytes_max.max(client.output.len());
         }
         &self.stats
     }

@@ -67,6 +67,11 @@ impl WorkerCore {
         }
     }
 
+    /// `loglevel`, for [`holdfast_platform::log_filter::set`].
+    pub fn log_directives(&self) -> Option<&'static str> {
+        self.settings.loglevel.directives()
+    }
+
     /// `tcp-keepalive`: idle time before the first probe on a client's connection.
     pub fn keepalive(&self) -> Option<Duration> {
         let seconds = self.settings.tcp_keepalive;

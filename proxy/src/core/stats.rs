@@ -1,6 +1,8 @@
 //! Counters of a worker: what INFO and the metrics page show.
 
 use hdrhistogram::Histogram;
+use holdfast_proto::command::{self, CommandSpec};
+use holdfast_proto::frame::push::NestedCalls;
 use std::collections::BTreeMap;
 
 /// Index of "no command of the table".
@@ -20,6 +22,14 @@ pub struct CommandStats {
     pub rejected: u64,
 }
 
+/// What clients have sent and received: in all, or in a second.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct Traffic {
+    pub commands: u64,
+    pub input_bytes: u64,
+    pub output_bytes: u64,
+}
+
 /// Counters of one worker since its start, and a few gauges.
 #[derive(Clone, Debug, Default)]
 pub struct Stats {
@@ -28,6 +38,8 @@ pub struct Stats {
     pub commands: u64,
     pub net_input_bytes: u64,
     pub net_output_bytes: u64,
+    /// Over the last second.
+    pub per_second: Traffic,
     pub requests_resent: u64,
     pub requests_failed: u64,
     /// Reads over several shards that were begun anew.
@@ -57,6 +69,10 @@ pub struct Stats {
     pub clients: usize,
     /// Most clients of the whole proxy.
     pub clients_max: usize,
+    /// What is kept for all clients, and the longest of their buffers.
+    pub clients_bytes: usize,
+    pub input_bytes_max: usize,
+    pub output_bytes_max: usize,
     pub clients_blocked: usize,
     pub clients_subscribed: usize,
     /// Clients that WATCH, and their keys: one that two clients watch counts twice.
@@ -97,6 +113,39 @@ impl Stats {
         if command != NO_COMMAND {
             self.command_mut(command).calls += 1;
         }
+    }
+
+    /// The same for one that may be a subcommand.
+    pub(crate) fn count_local_spec(&mut self, spec: &'static CommandSpec) {
+        self.count_local(spec.index);
+        if spec.name.contains('|') {
+            self.count_subcommand(spec.name);
+        }
+    }
+
+    /// A shard has told what a script or transaction ran. Their time is in that of the script or EXEC.
+    pub(crate) fn count_nested(&mut self, counts: &[u8]) {
+        // A newer node may know more commands.
+        let is_known = |it: &NestedCalls| usize::from(it.command) < command::all().len();
+        for NestedCalls { command, calls, failed } in
+            NestedCalls::decode_all(counts).filter(is_known)
+        {
+            let stats = self.command_mut(command);
+            stats.calls += u64::from(calls);
+            stats.failed += u64::from(failed);
+        }
+    }
+
+    /// Works [`Stats::per_second`] out from the totals of `elapsed_us` ago, and renews those.
+    pub(crate) fn measure_rates(&mut self, before: &mut Traffic, elapsed_us: u64) {
+        let rate = |total: u64, before: &mut u64| {
+            total.saturating_sub(std::mem::replace(before, total)) * 1_000_000 / elapsed_us.max(1)
+        };
+        self.per_second = Traffic {
+            commands: rate(self.commands, &mut before.commands),
+            input_bytes: rate(self.net_input_bytes, &mut before.input_bytes),
+            output_bytes: rate(self.net_output_bytes, &mut before.output_bytes),
+        };
     }
 
     /// A command was refused here with this error reply.
@@ -172,6 +221,9 @@ impl Stats {
         self.commands += other.commands;
         self.net_input_bytes += other.net_input_bytes;
         self.net_output_bytes += other.net_output_bytes;
+        self.per_second.commands += other.per_second.commands;
+        self.per_second.input_bytes += other.per_second.input_bytes;
+        self.per_second.output_bytes += other.per_second.output_bytes;
         self.requests_resent += other.requests_resent;
         self.requests_failed += other.requests_failed;
         self.snapshot_retries += other.snapshot_retries;
@@ -201,6 +253,9 @@ impl Stats {
         }
         self.clients += other.clients;
         self.clients_max = self.clients_max.max(other.clients_max);
+        self.clients_bytes += other.clients_bytes;
+        self.input_bytes_max = self.input_bytes_max.max(other.input_bytes_max);
+        self.output_bytes_max = self.output_bytes_max.max(other.output_bytes_max);
         self.clients_blocked += other.clients_blocked;
         self.clients_subscribed += other.clients_subscribed;
         self.clients_watching += other.clients_watching;

@@ -10,7 +10,9 @@ use serde_json::{Value, json};
 /// All that can be set, by name.
 pub fn parameters(spec: &ClusterSpec) -> Vec<Value> {
     let shown = parameters::all()
-        .filter(|p| p.scope != Scope::Fixed && p.name != parameters::REQUIREPASS)
+        .filter(|p| {
+            !matches!(p.scope, Scope::Fixed | Scope::Hint) && p.name != parameters::REQUIREPASS
+        })
         .map(|parameter| {
             let set = spec.settings.get(parameter.name);
             let value = set.map_or(parameter.default, String::as_str);

@@ -60,6 +60,27 @@ pub(crate) struct LastWrite {
     pub(crate) request: Handle,
 }
 
+/// A set of shards that may hold more than were put in: their indexes count modulo 64.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct ShardSet(u64);
+
+impl ShardSet {
+    fn bit(shard: ShardIndex) -> u64 {
+        1 << (shard.index() % 64)
+    }
+
+    pub(crate) fn contains(self, shard: ShardIndex) -> bool {
+        self.0 & Self::bit(shard) != 0
+    }
+
+    /// Slots have moved: what was on these shards may be on any.
+    pub(crate) fn widen(&mut self) {
+        if self.0 != 0 {
+            self.0 = u64::MAX;
+        }
+    }
+}
+
 /// What WATCH has recorded; valid on one shard.
 #[derive(Debug)]
 pub(crate) struct Watches {
@@ -161,6 +182,8 @@ pub(crate) struct Client {
     /// first of it is: the deadline is not the sum of many.
     pub(crate) held_since_us: Option<u64>,
     pub(crate) last_writes: SmallVec<LastWrite, 1>,
+    /// Where it has ever written, for WAIT.
+    pub(crate) written_shards: ShardSet,
     /// The low bits of the epoch of the map by which its requests were routed.
     pub(crate) map_epoch: u32,
     /// What its writes must not overtake.
@@ -255,6 +278,7 @@ impl Client {
             parked: None,
             held_since_us: None,
             last_writes: SmallVec::new(),
+            written_shards: ShardSet::default(),
             map_epoch: 0,
             open_reads: OpenReads::default(),
             heavy_writes: None,
@@ -303,6 +327,7 @@ impl Client {
     }
 
     pub(crate) fn remember_write(&mut self, shard: ShardIndex, request: Handle) {
+        self.written_shards.0 |= ShardSet::bit(shard);
         match self.last_writes.iter_mut().find(|write| write.shard == shard) {
             Some(write) => write.request = request,
             None => self.last_writes.push(LastWrite { shard, request }),

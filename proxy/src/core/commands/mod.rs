@@ -7,11 +7,13 @@
 
 mod census;
 mod failed_exec;
+mod inquiry;
 mod local;
 mod locator;
 mod monitor;
 mod moves;
 mod other_workers;
+mod pause;
 mod profile;
 mod proposals;
 mod pubsub;
@@ -29,10 +31,12 @@ mod users;
 mod watch;
 
 pub(crate) use census::Census;
+pub(crate) use inquiry::Inquiries;
 pub(crate) use local::{LatencyMonitor, Sleepers};
 pub(crate) use locator::Locator;
 pub(crate) use monitor::Monitors;
 pub(crate) use other_workers::{SILENCE, WorkersAsk, only_reads};
+pub(crate) use pause::ReadOnlyFunctions;
 pub(crate) use profile::refused;
 pub use proposals::{Change, ChangeError};
 pub(crate) use proposals::{ChangePlace, Proposal};
@@ -58,7 +62,7 @@ use holdfast_proto::command::{self, CommandSpec, Plan, UnknownCommand, flag};
 use holdfast_proto::resp::{RawRequest, encode};
 use local::{Handler, LocalCommand, SENTINEL, debug_object, handler_of, may_debug};
 use pubsub::confinement_error;
-use routing::{is_logged, may_write};
+use routing::is_logged;
 
 /// Of a command that [`takes_words`].
 const WORDS_BYTES_MAX: usize = 1 << 20;
@@ -135,8 +139,10 @@ impl WorkerCore {
         if self.refuse_unpermitted(index, resolved, &request) {
             return;
         }
-        if self.is_paused_for(index, &resolved, &request) {
-            return self.clients.park(index, request, Stall::Paused);
+        if self.clients.pause.is_some()
+            && let Some(stall) = self.stall_for_pause(index, resolved.spec, &request)
+        {
+            return self.clients.park(index, request, stall);
         }
         let Some(client) = self.clients.get_mut(index) else { return };
         if let Some(text) = confinement_error(client, resolved.spec.name) {
@@ -198,6 +204,9 @@ impl WorkerCore {
     }
 
     fn run_handler(&mut self, index: ClientIndex, resolved: Resolved, request: RawRequest) {
+        if matches!(resolved.handler, Handler::Multi | Handler::Discard | Handler::Unwatch) {
+            self.stats.count_local(resolved.index);
+        }
         match resolved.handler {
             Handler::Data => self.route_data(index, resolved, request),
             Handler::Spread(spread) => self.route_spread(index, resolved, spread, request),
@@ -305,23 +314,6 @@ impl WorkerCore {
                 self.book_local_work(index, STEPS_PER_DROPPED_REPLY);
             }
         }
-    }
-
-    fn is_paused_for(&self, index: ClientIndex, resolved: &Resolved, request: &RawRequest) -> bool {
-        let Some((until_us, writes_only)) = self.clients.pause else { return false };
-        // Whoever is to end the pause may have to connect first.
-        let name = resolved.spec.name;
-        if self.now_us >= until_us || name.starts_with("client") || matches!(name, "auth" | "hello")
-        {
-            return false;
-        }
-        let transaction = || self.clients.get(index)?.transaction.as_deref();
-        !writes_only
-            || match resolved.spec.name {
-                "exec" => transaction().is_some_and(Transaction::writes),
-                "evalsha" => !self.scripts.is_readonly(request.arg(1)),
-                _ => may_write(resolved.spec, request),
-            }
     }
 
     fn run_local(

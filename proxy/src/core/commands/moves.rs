@@ -125,6 +125,7 @@ impl WorkerCore {
             return Some(reply);
         }
         client.map_epoch = map.epoch as u32;
+        client.written_shards.widen();
         let moved = client.watches.take_if(|watches| {
             watches.slots.iter().any(|slot| map.shard_of(*slot) != Some(watches.shard))
         });

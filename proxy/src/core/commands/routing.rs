@@ -260,16 +260,6 @@ impl WorkerCore {
     }
 }
 
-/// Does CLIENT PAUSE WRITE hold it up? (`CMD_WRITE | CMD_MAY_REPLICATE`, and what a script says of
-/// itself.)
-pub(super) fn may_write(spec: &CommandSpec, request: &RawRequest) -> bool {
-    match spec.name {
-        "publish" | "spublish" | "pfcount" | "evalsha" | "fcall" => true,
-        "eval" => !declares_no_writes(request.arg(1)),
-        _ => spec.is_write(),
-    }
-}
-
 /// `#!lua flags=no-writes` …
 pub(super) fn declares_no_writes(body: &[u8]) -> bool {
     let line = body.split(|&c| c == b'\n').next().unwrap_or_default();

@@ -5,6 +5,7 @@ use super::census::Footprint;
 use super::failed_exec::changes_connection;
 use super::local::{
     ACCEPT, Gather, Handler, LocalCommand, debug_at_once, debug_object, may_debug, number,
+    schedule_save, wait_at_once,
 };
 use super::proposals::ChangePlace;
 use super::pubsub::{PushCommand, pubsub_help, run_subscription};
@@ -214,7 +215,11 @@ impl WorkerCore {
                 let text = "ERR MONITOR isn't allowed for DENY BLOCKING client";
                 Queued::Refused(request, respond::error_bytes(text))
             }
-            Handler::Local(run) => Queued::Local(run, request),
+            Handler::Local(run) => match resolved.spec.name {
+                "wait" | "waitaof" => Queued::Local(wait_at_once, request),
+                "bgsave" | "bgrewriteaof" => Queued::Local(schedule_save, request),
+                _ => Queued::Local(run, request),
+            },
             // Without effect here, as in Redis: EXEC compares the watches all the same.
             Handler::Unwatch => Queued::Local(ACCEPT, request),
             Handler::Push(PushCommand::Subscription) => Queued::Local(run_subscription, request),
@@ -585,6 +590,9 @@ impl WorkerCore {
         reply: &mut BytesMut,
     ) {
         let start = reply.len();
+        if let Ok(spec) = command::resolve(request.arg(0), request.iter().nth(1)) {
+            self.stats.count_local_spec(spec);
+        }
         run(self, index, request, reply);
         self.local_work +=
             STEPS_PER_REPLY_BYTE * (reply.len() - start).saturating_sub(request.raw.len());
@@ -726,7 +734,7 @@ impl Transaction {
         self.aborted = true;
     }
 
-    fn requests(&self) -> impl Iterator<Item = &RawRequest> {
+    pub(super) fn requests(&self) -> impl Iterator<Item = &RawRequest> {
         self.queue.iter().map(Queued::request)
     }
 
@@ -752,14 +760,6 @@ impl Transaction {
     /// Bytes of the queued commands.
     pub(crate) fn len_bytes(&self) -> usize {
         self.bytes + self.overhead_bytes
-    }
-
-    /// Would EXEC change anything?
-    pub(crate) fn writes(&self) -> bool {
-        self.requests().any(|request| {
-            let sub = (request.len() > 1).then(|| request.arg(1));
-            command::resolve(request.arg(0), sub).is_ok_and(|spec| super::may_write(spec, request))
-        })
     }
 
     fn waits_for_nodes(&self) -> bool {

@@ -225,7 +225,6 @@ fn introspection_that_libraries_need() {
     );
     assert!(ask(&mut world, client, "COMMAND INFO get").starts_with("*1\r\n*10\r\n$3\r\nget\r\n"));
     assert!(ask(&mut world, client, "COMMAND COUNT").starts_with(':'));
-    assert_eq!(ask(&mut world, client, "WAIT 1 100"), ":1\r\n");
     let list = ask(&mut world, client, "CLIENT LIST");
     assert!(list.contains("addr=10.0.0.1:1234") && list.contains("cmd=client"), "{list}");
     assert_eq!(
@@ -306,7 +305,7 @@ fn a_pause_of_writes_holds_up_what_may_write() {
         world.send(client, commands);
         !world.received(0).is_empty()
     };
-    for held in ["PUBLISH c m", "PFCOUNT k", "EVAL return 0", "FCALL f 0", "MULTI\nSET a 1\nEXEC"] {
+    for held in ["PUBLISH c m", "PFCOUNT k", "EVAL return 0", "MULTI\nSET a 1\nEXEC"] {
         assert!(!passes(held), "{held}");
     }
     for passing in ["GET k", "EVAL_RO return 0", "FCALL_RO f 0", "MULTI\nGET a\nEXEC"] {

@@ -6,8 +6,10 @@ mod budget;
 mod commands;
 mod end_of_input;
 mod failover;
+mod info;
 mod moments;
 mod moves;
+mod persistence;
 mod placement;
 mod pubsub;
 mod random;
@@ -206,6 +208,13 @@ impl World {
 
     pub(super) fn reply(&mut self, link: usize, request: &Received, payload: &str) {
         self.answer(link, request.tag(), AnswerStatus::Reply, payload.as_bytes());
+    }
+
+    /// A node answers its one request with the lines of an INFO, given as words. Returns the request's words.
+    pub(super) fn reply_info(&mut self, link: usize, fields: &str) -> String {
+        let (request, text) = (self.received_one(link), fields.replace(' ', "\r\n"));
+        self.reply(link, &request, &format!("${}\r\n{text}\r\n", text.len()));
+        request.text()
     }
 
     pub(super) fn refuse(&mut self, link: usize, request: &Received, term: u64, leader: u64) {

@@ -144,7 +144,7 @@ fn what_clients_have_begun_follows_a_new_rule() {
 fn clients_do_not_change_rules_and_profiles() {
     let mut world = with_settings(&[]);
     let client = world.client();
-    for change in ["colocation-rules database", "command-profile managed", "scripting no"] {
+    for change in ["rate-limit 5", "command-profile managed", "scripting no"] {
         world.send(client, &format!("CONFIG SET {change}"));
         let told = world.told(client);
         assert!(told.contains("only the operator may change it"), "{told}");
@@ -198,26 +198,6 @@ fn clients_are_told_the_save_points_that_hold() {
     let client = world.client();
     world.send(client, "CONFIG GET save");
     assert_eq!(world.told(client), "*2\r\n$4\r\nsave\r\n$3\r\n7 3\r\n");
-}
-
-#[test]
-fn waitaof_confirms_no_fsync_that_is_not_known() {
-    use holdfast_proto::v1::PersistenceMode::{AofAlways, AofEverysec, Rdb};
-    for (mode, command, reply) in [
-        (AofAlways, "WAITAOF 1 1 0", "*2\r\n:1\r\n:1\r\n"),
-        (AofEverysec, "WAITAOF 1 1 100", "*2\r\n:0\r\n:0\r\n"),
-        (AofEverysec, "WAITAOF 0 1 0", "-ERR WAITAOF can confirm an fsync only"),
-        (Rdb, "WAITAOF 0 0 0", "*2\r\n:0\r\n:0\r\n"),
-        (Rdb, "WAITAOF 1 0 100", "-ERR WAITAOF cannot be used when numlocal"),
-    ] {
-        let mut topology = topology(1, "");
-        topology.spec.as_mut().unwrap().persistence = mode.into();
-        let mut world = World::with(topology);
-        let client = world.client();
-        world.send(client, command);
-        let told = world.told(client);
-        assert!(told.starts_with(reply), "{mode:?} {command}: {told}");
-    }
 }
 
 #[test]

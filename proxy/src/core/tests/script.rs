@@ -495,3 +495,22 @@ fn a_script_that_is_too_long_to_keep_is_looked_for_once() {
     world.reply(0, &asked, &format!("${}\r\n{body}\r\n", body.len()));
     assert_eq!(world.received_one(0).text(), format!("EVALSHA {name} 0"));
 }
+
+#[test]
+fn functions_that_do_not_write_run_under_a_pause_of_writes() {
+    let function = |name: &str, flags: &str| format!("*4\r\n+name\r\n+{name}\r\n+flags\r\n{flags}");
+    let functions = function("Reads", "*1\r\n+no-writes\r\n") + &function("writes", "*0\r\n");
+    let mut world = World::new(1);
+    let [admin, reader, writer, queuer] = [(); 4].map(|()| world.client());
+    world.send(admin, "CLIENT PAUSE 1000 WRITE");
+    world.send(reader, "FCALL READS 0");
+    world.send(writer, "FCALL writes 0");
+    let question = world.received_one(0);
+    assert_eq!(question.text(), "FUNCTION LIST");
+    world.reply(0, &question, &format!("*1\r\n*2\r\n+functions\r\n*2\r\n{functions}"));
+    assert_eq!(world.received_one(0).text(), "FCALL READS 0");
+    world.send(queuer, "MULTI\nFCALL reads 0\nEXEC");
+    assert_eq!(world.received_one(0).header().op, RecordOp::Exec);
+    world.pass(1000, &[0, 1, 2]);
+    assert_eq!(world.received_one(0).text(), "FCALL writes 0");
+}

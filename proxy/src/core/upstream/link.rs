@@ -83,7 +83,8 @@ impl Link {
         self.moment_ms = None;
         self.origin = None;
         let (version, node) = (LINK_VERSION, self.node);
-        Frame::Hello { version, cluster_id, secret, worker, founding, node }.encode(&mut self.out);
+        Frame::Hello { version, cluster_id, secret, worker, founding, node, nested_calls: true }
+            .encode(&mut self.out);
     }
 
     pub(crate) fn lost(&mut self) {

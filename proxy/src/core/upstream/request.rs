@@ -49,6 +49,10 @@ pub(crate) enum Owner {
     Lookup {
         index: u32,
     },
+    /// A question of an inquiry.
+    Inquiry {
+        id: u64,
+    },
     /// A command queued in a client's transaction that EXEC waits for.
     Queued {
         client: ClientIndex,
@@ -76,7 +80,7 @@ impl Owner {
         match self {
             Self::Client(asker) | Self::Snapshot { asker, .. } => Some(asker),
             Self::Scatter { asker, .. } => asker,
-            Self::Nobody | Self::Lookup { .. } | Self::Queued { .. } => None,
+            Self::Nobody | Self::Lookup { .. } | Self::Inquiry { .. } | Self::Queued { .. } => None,
         }
     }
 }

@@ -279,6 +279,7 @@ fn pause(core: &mut WorkerCore, request: &RawRequest, out: &mut BytesMut) {
     let (known_us, known_writes_only) =
         core.clients.pause.filter(|(until_us, _)| *until_us > core.now_us).unwrap_or((0, true));
     core.clients.pause = Some((until_us.max(known_us), writes_only && known_writes_only));
+    core.readonly_functions.forget();
     // The data stay as they are meanwhile.
     core.pubsub.set_flag(Topic::Pause, true);
     encode::ok(out);
@@ -297,12 +298,16 @@ fn unblock(core: &mut WorkerCore, request: &RawRequest, out: &mut BytesMut) {
     let Some(id) = number(request.arg(2)) else {
         return encode::error(out, respond::NOT_AN_INTEGER);
     };
-    let blocked = core
-        .clients
-        .by_id(id)
-        .and_then(|target| core.clients.get(target))
-        .and_then(|client| client.blocked);
-    let done = blocked.is_some_and(|handle| core.upstream.unblock(handle, reason));
+    let done = core.clients.by_id(id).is_some_and(|target| {
+        match core.clients.get(target).and_then(|client| client.blocked) {
+            Some(handle) => core.upstream.unblock(handle, reason),
+            None => {
+                let text = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
+                let error = (reason == UnblockReason::Error).then(|| respond::error_bytes(text));
+                core.end_replication_wait(target, error)
+            }
+        }
+    });
     encode::integer(out, i64::from(done));
 }
 

@@ -85,31 +85,22 @@ fn changes(core: &WorkerCore, request: &RawRequest) -> Result<BTreeMap<String, S
         if given.iter().any(|(known, ..)| known.name == parameter.name) {
             return Err(failed(&name, "duplicate parameter"));
         }
-        if parameter.scope == Scope::Operator && core.parameter(parameter) != value {
-            return Err(failed(
-                &name,
-                "only the operator may change it: `holdfast parameters set`",
-            ));
-        }
-        if parameter.scope == Scope::Fixed && core.parameter(parameter) != value {
-            return Err(failed(&name, "can't set immutable config"));
-        }
         given.push((parameter, name, value));
     }
     let mut changes = BTreeMap::new();
     for (parameter, name, value) in given {
         let current = core.parameter(parameter);
-        if parameter.scope != Scope::Cluster {
-            continue;
-        }
         let value = parameter.kind.check(&value, &current);
         let value = value.map_err(|error| failed(&name, &error.to_string()))?;
+        if value == current
+            || !core.needs_storing(parameter, &value).map_err(|reason| failed(&name, &reason))?
+        {
+            continue;
+        }
         if parameter.name == parameters::REQUIREPASS {
             acl::check_login("password", &value).map_err(|reason| failed(&name, &reason))?;
         }
-        if value != current {
-            changes.insert(parameter.name.to_owned(), value);
-        }
+        changes.insert(parameter.name.to_owned(), value);
     }
     Ok(changes)
 }
@@ -119,20 +110,46 @@ fn failed(name: &str, reason: &str) -> String {
 }
 
 impl WorkerCore {
+    /// Whether a client's new value is to be stored, or asks for no more than the cluster does already. The error says
+    /// why it is refused. The persistence mode is the operator's: a client neither weakens it, nor is led to believe
+    /// that it has strengthened it.
+    fn needs_storing(&self, parameter: &Parameter, value: &str) -> Result<bool, String> {
+        let mode = self.persistence();
+        let needs_mode = |wanted: &str| {
+            Err(format!(
+                "only the operator may change the persistence mode: `holdfast plan set --persistence {wanted}`"
+            ))
+        };
+        match (parameter.name, value) {
+            ("appendonly", "yes") => needs_mode("aof-always"),
+            ("appendonly", _) => needs_mode("rdb"),
+            ("appendfsync", "always") if self.has_aof() => needs_mode("aof-always"),
+            ("appendfsync", _) => Ok(false),
+            ("save", _) if mode == PersistenceMode::None => needs_mode("rdb"),
+            ("save", "")
+                if mode == PersistenceMode::Rdb && !self.settings.rdb_save_points.is_empty() =>
+            {
+                needs_mode("none")
+            }
+            // It only keeps clients out while there is no password.
+            ("protected-mode", _) if !self.is_open() => Ok(false),
+            _ => match parameter.scope {
+                Scope::Cluster | Scope::Hint => Ok(true),
+                Scope::Operator => {
+                    Err("only the operator may change it: `holdfast parameters set`".to_owned())
+                }
+                Scope::Fixed => Err("can't set immutable config".to_owned()),
+            },
+        }
+    }
+
     /// The present value of a parameter.
     pub(in crate::core) fn parameter(&self, parameter: &Parameter) -> String {
-        let persistence = self.topology.spec.as_ref().map(|spec| spec.persistence());
-        let aof =
-            matches!(persistence, Some(PersistenceMode::AofAlways | PersistenceMode::AofEverysec));
+        let mode = self.persistence();
         match parameter.name {
-            "appendonly" => if aof { "yes" } else { "no" }.to_owned(),
-            "appendfsync" if persistence == Some(PersistenceMode::AofAlways) => "always".to_owned(),
-            "save" if persistence == Some(PersistenceMode::Rdb) => {
-                let set = self.topology.spec.as_ref().map(|spec| &spec.settings);
-                let points = set.and_then(|set| set.get("rdb-save-points")).map(String::as_str);
-                let default = || parameters::lookup("rdb-save-points").map(|known| known.default);
-                points.or_else(default).unwrap_or_default().to_owned()
-            }
+            "appendonly" => if self.has_aof() { "yes" } else { "no" }.to_owned(),
+            "appendfsync" if mode == PersistenceMode::AofAlways => "always".to_owned(),
+            "save" => self.settings.save_points(mode).to_string(),
             "databases" => match self.settings.max_databases {
                 0 => self.databases().to_string(),
                 limit => limit.min(self.databases()).to_string(),
@@ -149,7 +166,7 @@ impl WorkerCore {
         }
     }
 
-    /// Tells every shard to forget its statistics.
+    /// A command of these words, for shards.
     pub(super) fn shards_body(words: &[&[u8]]) -> Bytes {
         let mut body = BytesMut::new();
         encode::command(&mut body, words.iter().copied());

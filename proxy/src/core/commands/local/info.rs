@@ -2,6 +2,8 @@
 //! their answers and the proxy's own numbers become one.
 
 use super::connection::{help, unknown_subcommand};
+use super::memory::memory_stats;
+use super::shard_info::{ShardNumbers, info_request};
 use super::{Gather, command, is_word, number, slot_stats};
 use crate::core::commands::Resolved;
 use crate::core::index::ClientIndex;
@@ -13,7 +15,6 @@ use holdfast_proto::parameters::ClusterSettings;
 use holdfast_proto::resp::reply::{self, Value};
 use holdfast_proto::resp::{RawRequest, ReplyScanner, encode};
 use holdfast_proto::text;
-use holdfast_proto::v1::PersistenceMode;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
@@ -35,7 +36,7 @@ impl WorkerCore {
             Gather::SlotStats => {
                 slot_stats::wrong(request, self.settings.cluster_slot_stats_enabled)
             }
-            Gather::Info | Gather::MemoryStats => None,
+            Gather::Info | Gather::MemoryStats | Gather::LastSave => None,
         };
         if let Some(answer) = answer_here {
             return match queued {
@@ -44,15 +45,14 @@ impl WorkerCore {
             };
         }
         let body = match gather {
-            Gather::Info => Self::shards_body(&[b"INFO"]),
-            Gather::MemoryStats => Self::shards_body(&[b"MEMORY", b"STATS"]),
+            Gather::Info | Gather::MemoryStats | Gather::LastSave => info_request(&[]),
             Gather::SlotStats => Self::shards_body(&[b"CLUSTER", b"SLOT-STATS"]),
             Gather::Slowlog => request.raw.clone(),
         };
         let steps = match gather {
             Gather::Info if Wanted::read(request).has_latencies() => self.steps_for_latencies(),
             Gather::SlotStats => 500_000,
-            Gather::Info | Gather::MemoryStats | Gather::Slowlog => 0,
+            Gather::Info | Gather::MemoryStats | Gather::LastSave | Gather::Slowlog => 0,
         };
         // In advance: when the shards have answered, all of a pipeline is under way.
         self.book_local_work(index, 10_000 + 4 * self.clients.len() + steps);
@@ -75,8 +75,10 @@ impl WorkerCore {
             }
             Gather::MemoryStats => {
                 let resp3 = self.clients.get(index).is_some_and(|client| client.resp3);
-                self.memory_stats(parts, resp3, &mut out);
+                let stats = self.stats_of_proxy(false);
+                memory_stats(&stats, &ShardNumbers::read(parts), resp3, &mut out);
             }
+            Gather::LastSave => self.lastsave(&ShardNumbers::read(parts), &mut out),
             Gather::SlotStats => {
                 let resp3 = self.clients.get(index).is_some_and(|client| client.resp3);
                 let map = self.upstream.map();
@@ -116,7 +118,7 @@ impl WorkerCore {
         };
         section("server", true, self.info_server());
         section("clients", true, self.info_clients(stats, shards));
-        section("memory", true, self.info_memory(shards));
+        section("memory", true, self.info_memory(stats, shards));
         section("persistence", true, self.info_persistence(shards));
         section("stats", true, self.info_stats(stats, shards));
         section("replication", true, self.info_replication(shards));
@@ -184,144 +186,35 @@ impl WorkerCore {
             ("connected_clients", connected.to_string()),
             ("cluster_connections", "0".to_owned()),
             ("maxclients", self.clients_max().to_string()),
-            ("client_recent_max_input_buffer", "0".to_owned()),
-            ("client_recent_max_output_buffer", "0".to_owned()),
+            ("client_recent_max_input_buffer", stats.input_bytes_max.to_string()),
+            ("client_recent_max_output_buffer", stats.output_bytes_max.to_string()),
             ("blocked_clients", blocked.to_string()),
             ("tracking_clients", stats.tracking_clients.to_string()),
             ("pubsub_clients", stats.clients_subscribed.to_string()),
             ("watching_clients", stats.clients_watching.to_string()),
             ("total_watched_keys", stats.watched_keys.to_string()),
-            ("clients_in_timeout_table", blocked.to_string()),
+            ("clients_in_timeout_table", shards.sum("blocked_with_timeout").to_string()),
             ("total_blocking_keys", shards.sum("blocking_keys").to_string()),
-            ("total_blocking_keys_on_nokey", "0".to_owned()),
+            ("total_blocking_keys_on_nokey", shards.sum("blocking_keys_on_nokey").to_string()),
             ("paused_reason", if pause_us > 0 { "client_pause" } else { "none" }.to_owned()),
             ("paused_actions", paused.to_owned()),
             ("paused_timeout_milliseconds", (pause_us / 1000).to_string()),
         ])
     }
 
-    fn info_memory(&self, shards: &ShardNumbers) -> String {
-        let used = shards.sum("used_memory");
-        let peak = shards.sum("used_memory_peak").max(used);
-        let max = self.settings.maxmemory;
-        // Every shard has all scripts and libraries.
-        let scripts = shards.most("used_memory_scripts_eval");
-        let functions = shards.most("used_memory_functions");
-        lines(&[
-            ("used_memory", used.to_string()),
-            ("used_memory_human", human(used)),
-            ("used_memory_rss", used.to_string()),
-            ("used_memory_rss_human", human(used)),
-            ("used_memory_peak", peak.to_string()),
-            ("used_memory_peak_human", human(peak)),
-            ("used_memory_peak_perc", percent(used, peak)),
-            ("used_memory_overhead", "0".to_owned()),
-            ("used_memory_startup", "0".to_owned()),
-            ("used_memory_dataset", used.to_string()),
-            ("used_memory_dataset_perc", percent(used, used)),
-            ("allocator_allocated", used.to_string()),
-            ("allocator_active", used.to_string()),
-            ("allocator_resident", used.to_string()),
-            ("total_system_memory", "0".to_owned()),
-            ("total_system_memory_human", "0B".to_owned()),
-            ("allocator_frag_ratio", "1.00".to_owned()),
-            ("allocator_frag_bytes", "0".to_owned()),
-            ("allocator_rss_ratio", "1.00".to_owned()),
-            ("allocator_rss_bytes", "0".to_owned()),
-            ("rss_overhead_ratio", "1.00".to_owned()),
-            ("rss_overhead_bytes", "0".to_owned()),
-            ("used_memory_lua", "0".to_owned()),
-            ("used_memory_lua_human", human(0)),
-            ("used_memory_vm_eval", "0".to_owned()),
-            ("used_memory_vm_functions", "0".to_owned()),
-            ("used_memory_vm_total", "0".to_owned()),
-            ("used_memory_vm_total_human", human(0)),
-            ("used_memory_scripts_eval", scripts.to_string()),
-            ("used_memory_functions", functions.to_string()),
-            ("used_memory_scripts", (scripts + functions).to_string()),
-            ("used_memory_scripts_human", human(scripts + functions)),
-            ("number_of_cached_scripts", shards.most("number_of_cached_scripts").to_string()),
-            ("number_of_functions", shards.most("number_of_functions").to_string()),
-            ("number_of_libraries", shards.most("number_of_libraries").to_string()),
-            ("maxmemory_human", human(max)),
-            ("maxmemory", max.to_string()),
-            ("maxmemory_policy", self.settings.maxmemory_policy.name().to_owned()),
-            ("mem_fragmentation_ratio", "1.00".to_owned()),
-            ("mem_fragmentation_bytes", "0".to_owned()),
-            ("mem_not_counted_for_evict", "0".to_owned()),
-            ("mem_replication_backlog", "0".to_owned()),
-            ("mem_total_replication_buffers", "0".to_owned()),
-            ("mem_clients_slaves", "0".to_owned()),
-            ("mem_clients_normal", "0".to_owned()),
-            ("mem_cluster_links", "0".to_owned()),
-            ("mem_aof_buffer", "0".to_owned()),
-            ("mem_allocator", "libc".to_owned()),
-            ("active_defrag_running", "0".to_owned()),
-            ("lazyfree_pending_objects", "0".to_owned()),
-            ("lazyfreed_objects", "0".to_owned()),
-        ])
-    }
-
-    fn info_persistence(&self, shards: &ShardNumbers) -> String {
-        let mode = self.topology.spec.as_ref().map(|spec| spec.persistence());
-        let aof = matches!(mode, Some(PersistenceMode::AofAlways | PersistenceMode::AofEverysec));
-        lines(&[
-            ("loading", "0".to_owned()),
-            ("async_loading", "0".to_owned()),
-            ("current_cow_peak", "0".to_owned()),
-            ("current_cow_size", "0".to_owned()),
-            ("current_cow_size_age", "0".to_owned()),
-            ("current_fork_perc", "0.00".to_owned()),
-            ("current_save_keys_processed", "0".to_owned()),
-            ("current_save_keys_total", "0".to_owned()),
-            ("rdb_changes_since_last_save", shards.sum("changes_since_checkpoint").to_string()),
-            ("rdb_bgsave_in_progress", shards.sum("checkpoint_in_progress").to_string()),
-            ("rdb_last_save_time", shards.least("last_checkpoint_unix_s").to_string()),
-            ("rdb_last_bgsave_status", "ok".to_owned()),
-            ("rdb_last_bgsave_time_sec", "0".to_owned()),
-            ("rdb_current_bgsave_time_sec", "-1".to_owned()),
-            ("rdb_saves", shards.sum("checkpoints").to_string()),
-            ("rdb_last_cow_size", "0".to_owned()),
-            ("rdb_last_load_keys_expired", "0".to_owned()),
-            ("rdb_last_load_keys_loaded", "0".to_owned()),
-            ("aof_enabled", u8::from(aof).to_string()),
-            ("aof_rewrite_in_progress", "0".to_owned()),
-            ("aof_rewrite_scheduled", "0".to_owned()),
-            ("aof_last_rewrite_time_sec", "-1".to_owned()),
-            ("aof_current_rewrite_time_sec", "-1".to_owned()),
-            ("aof_last_cow_size", "0".to_owned()),
-            ("aof_rewrites", "0".to_owned()),
-            ("aof_last_bgrewrite_status", "ok".to_owned()),
-            ("aof_last_write_status", "ok".to_owned()),
-            ("aof_rewrites_consecutive_failures", "0".to_owned()),
-            ("module_fork_in_progress", "0".to_owned()),
-            ("module_fork_last_cow_size", "0".to_owned()),
-        ])
-    }
-
+    /// A constant zero counts what does not exist here. What exists and is not measured is left out.
     fn info_stats(&self, stats: &Stats, shards: &ShardNumbers) -> String {
+        let kibibytes = |bytes: u64| format!("{:.2}", bytes as f64 / 1024.0);
         lines(&[
             ("total_connections_received", stats.connections_received.to_string()),
             ("total_commands_processed", stats.commands.to_string()),
-            ("instantaneous_ops_per_sec", self.ops_per_second.to_string()),
+            ("instantaneous_ops_per_sec", stats.per_second.commands.to_string()),
             ("total_net_input_bytes", stats.net_input_bytes.to_string()),
             ("total_net_output_bytes", stats.net_output_bytes.to_string()),
-            ("total_net_repl_input_bytes", "0".to_owned()),
-            ("total_net_repl_output_bytes", "0".to_owned()),
-            ("instantaneous_input_kbps", "0.00".to_owned()),
-            ("instantaneous_output_kbps", "0.00".to_owned()),
-            ("instantaneous_input_repl_kbps", "0.00".to_owned()),
-            ("instantaneous_output_repl_kbps", "0.00".to_owned()),
+            ("instantaneous_input_kbps", kibibytes(stats.per_second.input_bytes)),
+            ("instantaneous_output_kbps", kibibytes(stats.per_second.output_bytes)),
             ("rejected_connections", stats.connections_rejected.to_string()),
-            ("sync_full", "0".to_owned()),
-            ("sync_partial_ok", "0".to_owned()),
-            ("sync_partial_err", "0".to_owned()),
-            ("expired_stale_perc", "0.00".to_owned()),
-            ("expired_time_cap_reached_count", "0".to_owned()),
-            ("expire_cycle_cpu_milliseconds", "0".to_owned()),
             ("evicted_clients", stats.clients_cut.to_string()),
-            ("total_eviction_exceeded_time", "0".to_owned()),
-            ("current_eviction_exceeded_time", "0".to_owned()),
             ("expired_keys", shards.sum("expired_keys").to_string()),
             ("expired_subkeys", shards.sum("expired_fields").to_string()),
             ("evicted_keys", shards.sum("evicted_keys").to_string()),
@@ -335,22 +228,12 @@ impl WorkerCore {
             ("total_forks", "0".to_owned()),
             ("migrate_cached_sockets", "0".to_owned()),
             ("slave_expires_tracked_keys", "0".to_owned()),
-            ("active_defrag_hits", "0".to_owned()),
-            ("active_defrag_misses", "0".to_owned()),
-            ("active_defrag_key_hits", "0".to_owned()),
-            ("active_defrag_key_misses", "0".to_owned()),
-            ("total_active_defrag_time", "0".to_owned()),
-            ("current_active_defrag_time", "0".to_owned()),
             ("tracking_total_keys", stats.tracking_keys.to_string()),
             ("tracking_total_items", stats.tracking_items.to_string()),
             ("tracking_total_prefixes", stats.tracking_prefixes.to_string()),
             ("unexpected_error_replies", "0".to_owned()),
-            ("dump_payload_sanitizations", "0".to_owned()),
             ("io_threaded_reads_processed", "0".to_owned()),
             ("io_threaded_writes_processed", "0".to_owned()),
-            ("reply_buffer_shrinks", "0".to_owned()),
-            ("reply_buffer_expands", "0".to_owned()),
-            ("client_query_buffer_limit_disconnections", "0".to_owned()),
             ("client_output_buffer_limit_disconnections", stats.slow_clients_cut.to_string()),
             ("acl_access_denied_auth", stats.auth_failures.to_string()),
             ("acl_access_denied_cmd", stats.denied_commands.to_string()),
@@ -375,7 +258,6 @@ impl WorkerCore {
             ("master_repl_offset", shards.sum("applied_index").to_string()),
             ("second_repl_offset", "-1".to_owned()),
             ("repl_backlog_active", "0".to_owned()),
-            ("repl_backlog_size", "1048576".to_owned()),
             ("repl_backlog_first_byte_offset", "0".to_owned()),
             ("repl_backlog_histlen", "0".to_owned()),
         ])
@@ -389,63 +271,7 @@ impl WorkerCore {
             ("used_cpu_user", seconds(self.usage.cpu_user_us)),
             ("used_cpu_sys_children", seconds(0)),
             ("used_cpu_user_children", seconds(0)),
-            ("used_cpu_sys_main_thread", seconds(self.usage.cpu_sys_us)),
-            ("used_cpu_user_main_thread", seconds(self.usage.cpu_user_us)),
         ])
-    }
-
-    /// MEMORY STATS over all shards: sums, and ratios of sums.
-    fn memory_stats(&self, parts: &[Bytes], resp3: bool, out: &mut BytesMut) {
-        let mut sums: BTreeMap<String, i64> = BTreeMap::new();
-        for part in parts {
-            let Ok(Value::Array(fields)) = reply::parse(part) else { continue };
-            for [name, value] in fields.as_chunks().0 {
-                if let (Some(name), Value::Integer(number)) = (name.as_bytes(), value) {
-                    *sums.entry(String::from_utf8_lossy(name).into_owned()).or_default() += number;
-                }
-            }
-        }
-        let sum = |name: &str| sums.get(name).copied().unwrap_or(0);
-        let (total, keys) = (sum("total.allocated"), sum("keys.count"));
-        let peak = sum("peak.allocated").max(total);
-        let buffers: usize = self
-            .clients
-            .iter()
-            .map(|(_, client)| {
-                size_of_val(client) + client.input.capacity() + client.output.capacity()
-            })
-            .sum();
-        let integers = [
-            ("peak.allocated", peak),
-            ("total.allocated", total),
-            ("startup.allocated", 0),
-            ("replication.backlog", 0),
-            ("clients.slaves", 0),
-            ("clients.normal", buffers as i64),
-            ("cluster.links", 0),
-            ("aof.buffer", 0),
-            ("lua.caches", sum("lua.caches")),
-            ("functions.caches", sum("functions.caches")),
-            ("overhead.total", sum("overhead.total")),
-            ("keys.count", keys),
-            ("keys.bytes-per-key", total / keys.max(1)),
-            ("dataset.bytes", total - sum("overhead.total")),
-        ];
-        let ratio = |part: i64, whole: i64| part as f64 * 100.0 / whole.max(1) as f64;
-        let doubles = [
-            ("dataset.percentage", ratio(total - sum("overhead.total"), total)),
-            ("peak.percentage", ratio(total, peak)),
-            ("fragmentation", 1.0),
-        ];
-        encode::map(out, integers.len() + doubles.len(), resp3);
-        for (name, value) in integers {
-            encode::bulk(out, name.as_bytes());
-            encode::integer(out, value);
-        }
-        for (name, value) in doubles {
-            encode::bulk(out, name.as_bytes());
-            encode::double(out, value, resp3);
-        }
     }
 
     /// What only a Holdfast proxy can tell.
@@ -464,7 +290,7 @@ impl WorkerCore {
     fn info_raft(&self, shards: &ShardNumbers) -> String {
         let mut text = String::new();
         for shard in &shards.shards {
-            let field = |name: &str| shard.get(name).map_or("", String::as_str);
+            let field = |name: &str| shard.fields.get(name).map_or("", String::as_str);
             let _ = write!(
                 text,
                 "shard{}:node={},term={},applied_index={},keys={},used_memory={},replicas_online={}\r\n",
@@ -476,10 +302,7 @@ impl WorkerCore {
                 field("used_memory"),
                 field("replicas_online"),
             );
-            let replicas = shard.iter().filter(|(name, _)| {
-                name.strip_prefix("replica").is_some_and(|n| n.parse::<u32>().is_ok())
-            });
-            for (name, value) in replicas {
+            for (name, value) in shard.replicas() {
                 let _ = write!(text, "shard{}_{name}:{value}\r\n", field("shard"));
             }
         }
@@ -540,7 +363,7 @@ fn info_latencystats(stats: &Stats, settings: &ClusterSettings) -> String {
     text
 }
 
-fn lines(fields: &[(&str, String)]) -> String {
+pub(super) fn lines(fields: &[(&str, String)]) -> String {
     fields.iter().fold(String::new(), |mut text, (name, value)| {
         let _ = write!(text, "{name}:{value}\r\n");
         text
@@ -557,12 +380,8 @@ fn title(section: &str) -> String {
     }
 }
 
-fn percent(part: u64, whole: u64) -> String {
-    format!("{:.2}%", part as f64 * 100.0 / whole.max(1) as f64)
-}
-
 /// As Redis shows byte counts to people: `1.50M`.
-fn human(bytes: u64) -> String {
+pub(super) fn human(bytes: u64) -> String {
     const UNITS: [&str; 5] = ["K", "M", "G", "T", "P"];
     if bytes < 1024 {
         return format!("{bytes}B");
@@ -609,43 +428,11 @@ impl Wanted {
     }
 }
 
-/// The INFO answers of the shards.
-struct ShardNumbers {
-    shards: Vec<BTreeMap<String, String>>,
-}
-
 impl ShardNumbers {
-    fn read(parts: &[Bytes]) -> Self {
-        let shards = parts
-            .iter()
-            .filter_map(|part| match reply::parse(part) {
-                Ok(Value::Bulk(text) | Value::Verbatim(_, text)) => Some(fields_of(&text)),
-                _ => None,
-            })
-            .collect();
-        Self { shards }
-    }
-
-    fn numbers<'a>(&'a self, name: &'a str) -> impl Iterator<Item = u64> + 'a {
-        self.shards.iter().filter_map(move |shard| shard.get(name)?.parse::<u64>().ok())
-    }
-
-    fn sum(&self, name: &str) -> u64 {
-        self.numbers(name).sum()
-    }
-
-    fn most(&self, name: &str) -> u64 {
-        self.numbers(name).max().unwrap_or(0)
-    }
-
-    fn least(&self, name: &str) -> u64 {
-        self.numbers(name).min().unwrap_or(0)
-    }
-
     /// `db0:keys=…` lines, added up over the shards.
     fn keyspace(&self, edition: Edition) -> String {
         let mut databases: BTreeMap<u32, [u64; 3]> = BTreeMap::new();
-        for (name, value) in self.shards.iter().flatten() {
+        for (name, value) in self.shards.iter().flat_map(|shard| &shard.fields) {
             let Some(db) = name.strip_prefix("db").and_then(|db| db.parse().ok()) else { continue };
             let sums = databases.entry(db).or_default();
             for pair in value.split(',') {
@@ -670,14 +457,6 @@ impl ShardNumbers {
             },
         )
     }
-}
-
-fn fields_of(text: &[u8]) -> BTreeMap<String, String> {
-    String::from_utf8_lossy(text)
-        .lines()
-        .filter_map(|line| line.split_once(':'))
-        .map(|(name, value)| (name.to_owned(), value.to_owned()))
-        .collect()
 }
 
 /// The answer to a SLOWLOG that no shard needs to be asked for.

@@ -5,7 +5,7 @@
 
 use super::connection::{help, unknown_subcommand};
 use crate::core::index::ClientIndex;
-use crate::core::upstream::Request;
+use crate::core::upstream::{Owner, Request};
 use crate::core::{Stats, WorkerCore};
 use bytes::BytesMut;
 use holdfast_proto::command;
@@ -57,7 +57,11 @@ impl WorkerCore {
     /// A shard answered a request.
     pub(in crate::core) fn count_answer(&mut self, request: &Request, reply: &[u8]) {
         let usec = self.now_us - request.received_us;
-        self.stats.count_answer(request.command, usec, reply);
+        // A command that is split over shards is one call. As in Redis, waiting for an element takes no time.
+        if !matches!(request.owner, Owner::Scatter { part: 1.., .. }) {
+            let usec = if request.was_blocked { 0 } else { usec };
+            self.stats.count_answer(request.command, usec, reply);
+        }
         let threshold_ms = self.settings.latency_monitor_threshold;
         if threshold_ms > 0 && threshold_ms <= usec / 1000 {
             self.note_latency(request.command, usec);

@@ -8,11 +8,17 @@ mod config;
 mod connection;
 mod info;
 mod latency;
+mod memory;
+mod persistence;
+mod replication_wait;
 mod sentinel;
 mod server;
+mod shard_info;
 mod slot_stats;
 
 pub(crate) use connection::help;
+pub(super) use persistence::{Checkpointing, schedule_save};
+pub(super) use replication_wait::{ReplicationWait, wait_at_once};
 pub(crate) use server::{Sleepers, debug_at_once, debug_object, may_debug};
 
 use super::WorkerCore;
@@ -60,6 +66,7 @@ pub(crate) enum Gather {
     Info,
     Slowlog,
     MemoryStats,
+    LastSave,
     SlotStats,
 }
 
@@ -86,6 +93,7 @@ pub(crate) fn handler_of(spec: &CommandSpec) -> Handler {
         Plan::All => Handler::Spread(Spread::All),
         Plan::Scan => Handler::Spread(Spread::Scan),
         Plan::RandomKey => Handler::Spread(Spread::RandomKey),
+        Plan::GatherInfo if spec.name == "lastsave" => Handler::Gather(Gather::LastSave),
         Plan::GatherInfo => Handler::Gather(Gather::Info),
         Plan::GatherSlowlog => Handler::Gather(Gather::Slowlog),
         Plan::GatherMemory => Handler::Gather(Gather::MemoryStats),
@@ -109,6 +117,8 @@ const LOCAL: &[(&str, LocalCommand)] = &[
     ("acl", acl::acl),
     ("asking", server::accept),
     ("auth", connection::auth),
+    ("bgrewriteaof", persistence::save),
+    ("bgsave", persistence::save),
     ("client", client::client),
     ("cluster", cluster::cluster),
     ("command", command::command),
@@ -116,7 +126,6 @@ const LOCAL: &[(&str, LocalCommand)] = &[
     ("debug", server::debug),
     ("echo", connection::echo),
     ("hello", connection::hello),
-    ("lastsave", server::lastsave),
     ("latency", latency::latency),
     ("lolwut", server::lolwut),
     ("memory", server::memory),
@@ -128,10 +137,11 @@ const LOCAL: &[(&str, LocalCommand)] = &[
     ("readwrite", server::accept),
     ("reset", connection::reset),
     ("role", server::role),
+    ("save", persistence::save),
     ("select", connection::select),
     ("time", server::time),
-    ("wait", server::wait),
-    ("waitaof", server::waitaof),
+    ("wait", replication_wait::wait),
+    ("waitaof", replication_wait::wait),
 ];
 
 fn local_command(index: u16) -> Option<LocalCommand> {

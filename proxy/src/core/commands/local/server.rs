@@ -1,4 +1,4 @@
-//! TIME, WAIT, LATENCY and other small ones.
+//! TIME, LATENCY and other small ones.
 
 use super::connection::{help, unknown_subcommand};
 use super::{is_word, number};
@@ -10,7 +10,6 @@ use holdfast_proto::internal::CROSS_SLOT_COMMANDS;
 use holdfast_proto::parameters::DebugCommand;
 use holdfast_proto::resp::{RawRequest, encode};
 use holdfast_proto::text;
-use holdfast_proto::v1::PersistenceMode;
 
 pub(super) fn accept(_: &mut WorkerCore, _: ClientIndex, _: &RawRequest, out: &mut BytesMut) {
     encode::ok(out);
@@ -20,66 +19,6 @@ pub(super) fn time(core: &mut WorkerCore, _: ClientIndex, _: &RawRequest, out: &
     encode::array(out, 2);
     encode::bulk(out, (core.unix_us / 1_000_000).to_string().as_bytes());
     encode::bulk(out, (core.unix_us % 1_000_000).to_string().as_bytes());
-}
-
-/// Each acknowledged write is on a majority already, so there is nothing to wait for. The number
-/// of replicas that have it is at least that majority without the primary.
-pub(super) fn wait(
-    core: &mut WorkerCore,
-    _: ClientIndex,
-    request: &RawRequest,
-    out: &mut BytesMut,
-) {
-    if number::<i64>(request.arg(1)).is_none() {
-        return encode::error(out, respond::NOT_AN_INTEGER);
-    }
-    match number::<i64>(request.arg(2)) {
-        None => encode::error(out, "ERR timeout is not an integer or out of range"),
-        Some(timeout) if timeout < 0 => encode::error(out, "ERR timeout is negative"),
-        Some(_) => encode::integer(out, core.acknowledging_replicas()),
-    }
-}
-
-/// Only with `aof-always` is it known that what was acknowledged is synced. Otherwise nothing is confirmed.
-pub(super) fn waitaof(
-    core: &mut WorkerCore,
-    _: ClientIndex,
-    request: &RawRequest,
-    out: &mut BytesMut,
-) {
-    let [Some(local), Some(replicas), Some(timeout)] =
-        [1, 2, 3].map(|at| number::<i64>(request.arg(at)))
-    else {
-        return encode::error(out, respond::NOT_AN_INTEGER);
-    };
-    if timeout < 0 {
-        return encode::error(out, "ERR timeout is negative");
-    }
-    let mode = core.topology.spec.as_ref().map(|spec| spec.persistence());
-    let is_synced = mode == Some(PersistenceMode::AofAlways);
-    if local > 0 && matches!(mode, Some(PersistenceMode::Rdb | PersistenceMode::None)) {
-        return encode::error(
-            out,
-            "ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled.",
-        );
-    }
-    // Who waits without a timeout need not look at the numbers.
-    if !is_synced && timeout == 0 && (local > 0 || replicas > 0) {
-        return encode::error(
-            out,
-            "ERR WAITAOF can confirm an fsync only with persistence aof-always",
-        );
-    }
-    encode::array(out, 2);
-    encode::integer(out, is_synced.into());
-    encode::integer(out, if is_synced { core.acknowledging_replicas() } else { 0 });
-}
-
-impl WorkerCore {
-    /// Replicas besides the primary that are sure to have an acknowledged write.
-    pub(super) fn acknowledging_replicas(&self) -> i64 {
-        self.upstream.map().replicas_min() as i64 / 2
-    }
 }
 
 pub(super) fn lolwut(core: &mut WorkerCore, _: ClientIndex, _: &RawRequest, out: &mut BytesMut) {
@@ -113,8 +52,7 @@ pub(super) fn memory(
         b"doctor" => encode::verbatim(
             out,
             b"txt",
-            b"Hi Sam, I can't find any memory issue in your instance. I can only account for what \
-              occurs on this base.\n",
+            b"Holdfast makes no memory report here. See INFO memory, and `holdfast doctor` for all nodes.\n",
             resp3,
         ),
         // Nodes give memory back by themselves.
@@ -282,11 +220,6 @@ const MODULE_HELP: &[&str] = &[
     "HELP",
     "    Prints this help.",
 ];
-
-/// Nodes save by themselves; every acknowledged write is on a majority now.
-pub(super) fn lastsave(core: &mut WorkerCore, _: ClientIndex, _: &RawRequest, out: &mut BytesMut) {
-    encode::integer(out, (core.unix_us / 1_000_000) as i64);
-}
 
 pub(super) fn role(_: &mut WorkerCore, _: ClientIndex, _: &RawRequest, out: &mut BytesMut) {
     encode::array(out, 3);
