@@ -11,14 +11,14 @@ use super::metadata::command::{Command, SetDuty};
 
 /// Of the leading sentinel.
 #[derive(Debug, Default)]
-pub struct Drains {
+pub(super) struct Drains {
     /// By node: the incarnation in which it was last seen drained.
     drained: BTreeMap<u64, u64>,
 }
 
 impl Drains {
     /// Drains again those whose drain a restart has ended.
-    pub fn renewals(&mut self, topology: &Topology) -> Vec<Command> {
+    pub(super) fn renewals(&mut self, topology: &Topology) -> Vec<Command> {
         let (before, mut renewals) = (std::mem::take(&mut self.drained), Vec::new());
         for node in topology.nodes.iter().filter(|node| !node.heartbeat_addr.is_empty()) {
             let (id, incarnation) = (node.id, node.incarnation);
