@@ -4,13 +4,10 @@
 FROM rust:1.100-bookworm AS build
 WORKDIR /src
 COPY . .
-RUN host=$(rustc -vV | sed -n 's/^host: //p') \
-    && CARGO_PROFILE_RELEASE_STRIP=debuginfo RUSTFLAGS="-C target-feature=+crt-static" \
-       cargo build --release --locked --bin holdfast --target "$host" \
-    && cp "target/$host/release/holdfast" /holdfast
+RUN deploy/build-binary
 
 FROM scratch
-COPY --from=build /holdfast /holdfast
+COPY --from=build /src/target/dist/holdfast /holdfast
 # For buckets behind HTTPS.
 COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 ENTRYPOINT ["/holdfast"]
