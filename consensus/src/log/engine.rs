@@ -13,6 +13,7 @@ mod long_reads;
 mod purge;
 mod torn;
 
+use holdfast_proto::v1::{BaseRecord, HardRecord};
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Read as _;
@@ -67,46 +68,6 @@ impl MessageExt for Entries {
     fn index(entry: &Entry) -> u64 {
         entry.index
     }
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct HardRecord {
-    #[prost(uint64, tag = "1")]
-    term: u64,
-    #[prost(uint64, tag = "2")]
-    vote: u64,
-    #[prost(uint64, tag = "3")]
-    commit: u64,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct BaseRecord {
-    #[prost(uint64, tag = "1")]
-    raft_id: u64,
-    #[prost(uint64, tag = "2")]
-    checkpoint_index: u64,
-    #[prost(uint64, tag = "3")]
-    checkpoint_term: u64,
-    #[prost(message, optional, tag = "4")]
-    membership: Option<v1::Membership>,
-    #[prost(uint64, tag = "5")]
-    truncated_index: u64,
-    #[prost(uint64, tag = "6")]
-    truncated_term: u64,
-    /// The last recovery whose entry is in the checkpoint.
-    #[prost(uint64, tag = "7")]
-    checkpoint_recovery: u64,
-    #[prost(uint64, tag = "8")]
-    recovery: u64,
-    #[prost(uint64, tag = "9")]
-    floor_term: u64,
-    #[prost(uint64, tag = "10")]
-    floor_index: u64,
-    /// See [`LogReader::long_entries`]; 0: none.
-    #[prost(uint64, tag = "11")]
-    long_index: u64,
-    #[prost(uint64, tag = "12")]
-    long_bytes: u64,
 }
 
 type Groups = Arc<Mutex<BTreeMap<ShardId, Group>>>;

@@ -1,5 +1,6 @@
 //! Who gets in: operators with their tokens, and the passwords of users that have names.
 
+pub use super::stored::Access;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 
@@ -16,17 +17,6 @@ use super::{Rejection, groups};
 const DEFAULT_USER: &str = "default";
 /// Of the credentials that a rotation makes of the former passwords.
 pub(super) const OLD: &str = "old-";
-
-/// The record itself. Tags are part of the disk format.
-#[derive(Clone, PartialEq, prost::Message)]
-pub struct Access {
-    #[prost(message, repeated, tag = "1")]
-    operators: Vec<v1::Operator>,
-    #[prost(message, repeated, tag = "2")]
-    credentials: Vec<v1::Credential>,
-    #[prost(message, repeated, tag = "3")]
-    pub(crate) groups: Vec<v1::UserGroup>,
-}
 
 /// What the history says of a change: kind and text. `None`: it is so already.
 type Note = Option<(&'static str, String)>;

@@ -1,6 +1,10 @@
 //! What the metadata know of backups: the one under way, whatever becomes of the sentinel that leads, and
 //! the last ones. What is in the store is the store's to tell.
 
+pub use super::stored::{
+    BackupChange, Backups, BeginBackup, EndBackup, StorePart, VerifiedBackup,
+    backup_change::Step as BackupStep,
+};
 use holdfast_proto::parameters::Schedule;
 use holdfast_proto::v1;
 use jiff::Timestamp;
@@ -16,90 +20,6 @@ const HOUR_MS: u64 = 60 * 60 * 1000;
 const OVERDUE_AFTER_MS: u64 = 26 * HOUR_MS;
 /// How often a backup is read through; after one that was damaged, the next one is.
 const VERIFY_EVERY_MS: u64 = 7 * 24 * HOUR_MS;
-
-/// The record itself. Tags are part of the disk format.
-#[derive(Clone, PartialEq, prost::Message)]
-pub struct Backups {
-    #[prost(uint64, tag = "1")]
-    last_number: u64,
-    /// Oldest first; only the last one may be under way.
-    #[prost(message, repeated, tag = "2")]
-    backups: Vec<v1::Backup>,
-    /// Everything that was scheduled until then is done.
-    #[prost(uint64, tag = "3")]
-    scheduled_until_ms: u64,
-    /// When the last good one began; 0: there is none.
-    #[prost(uint64, tag = "4")]
-    last_good_ms: u64,
-    /// When a backup was last read through; 0: never.
-    #[prost(uint64, tag = "5")]
-    verified_ms: u64,
-    /// What was found then; empty: it can be restored.
-    #[prost(string, tag = "6")]
-    damage: String,
-    /// One is [owed](Self::owe), and no backup with this number or a later one has succeeded; 0: none is owed, or an earlier build
-    /// has made the snapshot.
-    #[prost(uint64, tag = "7")]
-    owed_from: u64,
-}
-
-/// An entry of the log about backups.
-#[derive(Clone, PartialEq, prost::Message)]
-pub struct BackupChange {
-    #[prost(oneof = "BackupStep", tags = "1, 2, 3, 4")]
-    pub step: Option<BackupStep>,
-}
-
-#[derive(Clone, PartialEq, prost::Oneof)]
-pub enum BackupStep {
-    #[prost(message, tag = "1")]
-    Begin(BeginBackup),
-    #[prost(message, tag = "2")]
-    Store(StorePart),
-    #[prost(message, tag = "3")]
-    End(EndBackup),
-    #[prost(message, tag = "4")]
-    Verify(VerifiedBackup),
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-pub struct BeginBackup {
-    /// A request that comes twice begins one backup.
-    #[prost(uint64, tag = "1")]
-    pub nonce: u64,
-    /// When the schedule wanted it; 0: somebody asks for it.
-    #[prost(uint64, tag = "2")]
-    pub due_ms: u64,
-}
-
-/// A shard is in the store.
-#[derive(Clone, PartialEq, prost::Message)]
-pub struct StorePart {
-    #[prost(uint64, tag = "1")]
-    pub number: u64,
-    #[prost(message, optional, tag = "2")]
-    pub part: Option<v1::BackupPart>,
-}
-
-/// The manifest is in the store, or nothing more is tried.
-#[derive(Clone, PartialEq, prost::Message)]
-pub struct EndBackup {
-    #[prost(uint64, tag = "1")]
-    pub number: u64,
-    /// Empty: it succeeded.
-    #[prost(string, tag = "2")]
-    pub error: String,
-}
-
-/// A backup was read through.
-#[derive(Clone, PartialEq, prost::Message)]
-pub struct VerifiedBackup {
-    #[prost(string, tag = "1")]
-    pub id: String,
-    /// Empty: it can be restored.
-    #[prost(string, tag = "2")]
-    pub damage: String,
-}
 
 /// What the history says of a change: kind and text.
 type Note = Option<(&'static str, String)>;

@@ -18,6 +18,12 @@ mod rotation;
 pub mod shards;
 pub mod state;
 
+/// What is written to disk, generated from `sentinel/proto`.
+#[allow(clippy::all, unreachable_pub, missing_docs)]
+mod stored {
+    include!(concat!(env!("OUT_DIR"), "/holdfast.metadata.rs"));
+}
+
 #[cfg(test)]
 mod tests;
 

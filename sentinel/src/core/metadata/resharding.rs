@@ -1,5 +1,6 @@
 //! What is recorded of a resharding. [`ReshardStep::Commit`] alone decides whose a slot is.
 
+pub use super::stored::{BeginResharding, ReshardChange, reshard_change::Step as ReshardStep};
 use holdfast_proto::migration::{SlotSet, slots};
 use holdfast_proto::v1;
 use holdfast_proto::v1::MovePhase;
@@ -8,61 +9,10 @@ use super::command::{Command, PlacedShard};
 use super::shards::{check_placed, founders};
 use super::state::{Applied, Metadata, Outcome, Rejection};
 
-/// An entry of the sentinels' log.
-#[derive(Clone, PartialEq, prost::Message)]
-pub struct ReshardChange {
-    #[prost(oneof = "ReshardStep", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9")]
-    pub step: Option<ReshardStep>,
-}
-
-/// What it says.
-#[derive(Clone, PartialEq, prost::Oneof)]
-pub enum ReshardStep {
-    #[prost(message, tag = "1")]
-    Begin(BeginResharding),
-    #[prost(bool, tag = "2")]
-    Pause(bool),
-    /// Bytes per second.
-    #[prost(uint64, tag = "3")]
-    Throttle(u64),
-    /// What has moved stays where it is.
-    #[prost(message, tag = "4")]
-    Abort(()),
-    /// Nothing is left to do; shards without slots go.
-    #[prost(message, tag = "5")]
-    End(()),
-    /// Of the first slots of the next transfer.
-    #[prost(message, tag = "6")]
-    BeginMove(v1::SlotMove),
-    /// The source has frozen the slots of the move with this id, and the target has all of them.
-    #[prost(uint64, tag = "7")]
-    Commit(u64),
-    #[prost(uint64, tag = "8")]
-    AbortMove(u64),
-    /// Both shards have done what was decided.
-    #[prost(uint64, tag = "9")]
-    EndMove(u64),
-}
-
 impl From<ReshardStep> for Command {
     fn from(step: ReshardStep) -> Self {
         Self::Reshard(ReshardChange { step: Some(step) })
     }
-}
-
-/// A plan.
-#[derive(Clone, PartialEq, prost::Message)]
-pub struct BeginResharding {
-    #[prost(message, required, tag = "1")]
-    pub resharding: v1::Resharding,
-    /// Shards that are founded for it, with the ids after `last_shard_id`.
-    #[prost(message, repeated, tag = "2")]
-    pub added: Vec<PlacedShard>,
-    /// What the plan assumes.
-    #[prost(uint32, tag = "3")]
-    pub last_shard_id: u32,
-    #[prost(uint64, tag = "4")]
-    pub last_move_id: u64,
 }
 
 /// Ids are never given twice.

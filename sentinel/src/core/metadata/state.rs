@@ -1,5 +1,6 @@
 //! Applies commands to the metadata. Deterministic: equal logs give equal states.
 
+pub use super::stored::Metadata;
 use bytes::Bytes;
 use holdfast_proto::topology::REFOUNDING;
 use holdfast_proto::{acl, internal, parameters, placement, v1};
@@ -20,36 +21,6 @@ use super::limits::{
 const BACKUP_SCHEDULE: &str = "backup-schedule";
 /// Worker ids that may have been given without any node hearing of it. One given twice would share a lane.
 const WORKERS_UNHEARD_MAX: u64 = 1 << 16;
-
-/// The state itself; also the content of snapshots. Tags are part of the disk format.
-#[derive(Clone, PartialEq, prost::Message)]
-pub struct Metadata {
-    #[prost(message, optional, tag = "1")]
-    topology_field: Option<v1::Topology>,
-    /// Oldest first; ids ascend without gaps.
-    #[prost(message, repeated, tag = "2")]
-    events: Vec<v1::Event>,
-    #[prost(uint64, tag = "3")]
-    last_event_id: u64,
-    #[prost(uint64, tag = "4")]
-    pub(super) last_node_id: u64,
-    #[prost(uint64, tag = "5")]
-    pub(super) last_raft_id: u64,
-    #[prost(uint64, tag = "6")]
-    last_proxy_id: u64,
-    #[prost(uint64, tag = "7")]
-    last_worker_id: u64,
-    /// Of the last applied record.
-    #[prost(uint64, tag = "8")]
-    time_ms: u64,
-    #[prost(message, required, tag = "20")]
-    pub(super) backups: Backups,
-    #[prost(message, required, tag = "40")]
-    access: Access,
-    /// Tells this founding from another one under the same cluster id; 0 after a snapshot of an earlier build.
-    #[prost(uint64, tag = "9")]
-    founded_ms: u64,
-}
 
 /// What an accepted command gave.
 #[derive(Clone, Debug, PartialEq, Eq)]
