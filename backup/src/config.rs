@@ -24,6 +24,10 @@ pub struct StoreConfig {
     /// Authority of the endpoint's certificate, if it is not one that the system knows.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca_file: Option<PathBuf>,
+    /// Whether uploads carry `x-amz-checksum-sha256`, which buckets with Object Lock require. Default: true; false is for
+    /// stores that refuse the header.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub checksums: Option<bool>,
 }
 
 impl StoreConfig {
@@ -35,6 +39,7 @@ impl StoreConfig {
             region: None,
             credentials_file: None,
             ca_file: None,
+            checksums: None,
         }
     }
 }

@@ -32,4 +32,4 @@ pub use config::StoreConfig;
 pub use error::BackupError;
 pub use manifest::{Manifest, ShardPart};
 pub use seal::{BackupKey, KeyRing};
-pub use store::{FolderId, Store};
+pub use store::{FolderId, SharedStore, Store};

@@ -122,13 +122,13 @@ pub(crate) async fn archive(
     if request.until_index == 0 {
         return Ok(v1::ArchiveLogReply { index, term, ..Default::default() });
     }
-    let config = backups.config()?.clone();
+    let shared = backups.store()?;
     let Ok(_inside) = tokio::time::timeout(ENOUGH, backups.archiving.enter()).await else {
         return Ok(v1::ArchiveLogReply { index, term, more: true, ..Default::default() });
     };
     let archived = async {
-        let store = Store::open(&config)?;
-        let keys = KeyRing::load(&config.key_file)?;
+        let store = shared.open()?;
+        let keys = KeyRing::load(&shared.config().key_file)?;
         let cluster_id = to_hex(&node.cluster_id);
         Archiver { node: Arc::clone(node), handle, store, keys, cluster_id, shards }
             .run(&request)

@@ -13,7 +13,7 @@ use crate::shared::NodeShared;
 use anyhow::{Context, bail, ensure};
 use holdfast_backup::manifest::{self, FORMAT, Manifest, ShardPart};
 use holdfast_backup::retention::{self, Keep};
-use holdfast_backup::{BackupError, KeyRing, Store, StoreConfig, transfer};
+use holdfast_backup::{BackupError, KeyRing, SharedStore, Store, StoreConfig, transfer};
 use holdfast_consensus::log::writer::LogWriterHandle;
 use holdfast_engine::CheckpointSummary;
 use holdfast_platform::config_file::to_hex;
@@ -39,7 +39,7 @@ const ROUND_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What this node stores, and where.
 pub(crate) struct Backups {
-    config: Option<StoreConfig>,
+    store: Option<Arc<SharedStore>>,
     /// By backup and shard.
     uploads: Mutex<BTreeMap<(String, u32), Arc<Upload>>>,
     pub(crate) archiving: Gate,
@@ -82,7 +82,7 @@ impl Backups {
         /// With the parts that are on their way to a bucket.
         const UPLOAD_BYTES: u64 = 32 << 20;
         Self {
-            config,
+            store: config.map(|config| Arc::new(SharedStore::new(config))),
             uploads: Mutex::default(),
             // A piece is held as entries, as content, and in parts.
             archiving: Gate::new(memory_bytes, 3 * holdfast_backup::archive::PIECE_BYTES),
@@ -91,8 +91,12 @@ impl Backups {
     }
 
     pub(crate) fn config(&self) -> Result<&StoreConfig, Status> {
+        Ok(self.store()?.config())
+    }
+
+    pub(crate) fn store(&self) -> Result<&Arc<SharedStore>, Status> {
         let missing = "its configuration names no store for backups ([backup])";
-        self.config.as_ref().ok_or_else(|| Status::failed_precondition(missing))
+        self.store.as_ref().ok_or_else(|| Status::failed_precondition(missing))
     }
 
     /// Begins to store a shard, or tells how that goes.
@@ -104,7 +108,7 @@ impl Backups {
         folder: PathBuf,
         request: v1::StoreShardRequest,
     ) -> Result<v1::StoreShardReply, Status> {
-        let config = self.config()?.clone();
+        let store = Arc::clone(self.store()?);
         let key = (request.backup, request.shard);
         let mut uploads = lock(&self.uploads);
         if let Some(upload) = uploads.get(&key) {
@@ -127,7 +131,7 @@ impl Backups {
         let upload = Arc::new(Upload::default());
         uploads.insert(key.clone(), Arc::clone(&upload));
         let job = Job {
-            config,
+            store,
             cluster_id: to_hex(&node.cluster_id),
             node: node.node.0,
             backup: key.0,
@@ -157,9 +161,9 @@ impl Backups {
         keep: Option<v1::KeepBackups>,
         events: &mpsc::UnboundedSender<HostEvent>,
     ) -> Result<(), Status> {
-        let config = self.config()?;
+        let shared = self.store()?;
         let stored = async {
-            let store = Store::open(config)?;
+            let store = shared.open()?;
             store.finish_backup(&manifest).await.map(|()| store)
         };
         let store = stored.await.map_err(|error| Failure::from(anyhow::Error::from(error)))?;
@@ -210,7 +214,7 @@ pub(crate) async fn served_index(handle: &ShardHandle) -> Option<(LogIndex, u64)
 /// One shard's way into the store.
 struct Job {
     gate: Arc<Gate>,
-    config: StoreConfig,
+    store: Arc<SharedStore>,
     cluster_id: String,
     node: u64,
     backup: String,
@@ -225,8 +229,8 @@ struct Job {
 impl Job {
     async fn run(&self, upload: &Upload) -> anyhow::Result<v1::BackupPart> {
         // Before any work: what is wrong with the configuration shows at once.
-        let store = Store::open(&self.config)?;
-        let keys = KeyRing::load(&self.config.key_file)?;
+        let store = self.store.open()?;
+        let keys = KeyRing::load(&self.store.config().key_file)?;
         let index = self.checkpoint().await?;
         // Or the backup would lack the keys that have gone, and count as whole.
         let slots_epoch = self.handle.shared.slots_epoch.load(Ordering::Acquire);

@@ -1,14 +1,16 @@
 //! Objects in a bucket of an S3-compatible store.
 
+use super::deadline::Deadline;
 use super::{Failure, Object};
 use crate::config::{Credentials, StoreConfig};
 use crate::error::BackupError;
 use bytes::Bytes;
-use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey, AwsCredential, Checksum};
+use object_store::client::{HttpClient, HttpConnector as _, ReqwestConnector};
 use object_store::path::Path;
 use object_store::{
-    BackoffConfig, Certificate, ClientConfigKey, ClientOptions, ObjectStore, ObjectStoreExt as _,
-    PutPayload, RetryConfig, WriteMultipart,
+    BackoffConfig, Certificate, ClientOptions, ObjectStore, ObjectStoreExt as _, PutPayload,
+    RetryConfig, StaticCredentialProvider, WriteMultipart,
 };
 use std::collections::BTreeSet;
 use std::path::Path as FilePath;
@@ -34,8 +36,10 @@ const UPLOAD_RATE_MIN: u64 = 32 * 1024;
 #[derive(Clone)]
 pub(crate) struct Bucket {
     store: Arc<AmazonS3>,
-    /// What it was made of.
+    /// What it was made of, with its provider of credentials, which caches those of a role.
     builder: Arc<AmazonS3Builder>,
+    /// The connections of all uploads. It has no time limit of its own: see [`Bucket::sender`].
+    uploads: HttpClient,
     prefix: Path,
 }
 
@@ -45,41 +49,52 @@ impl Bucket {
         name: &str,
         prefix: &str,
     ) -> Result<Self, BackupError> {
+        let options = client_options(config.ca_file.as_deref())?;
         let mut builder = AmazonS3Builder::from_env()
             .with_bucket_name(name)
-            .with_client_options(client_options(config.ca_file.as_deref())?)
+            .with_client_options(options.clone().with_read_timeout(SILENCE_MAX))
             // Objects go one by one anyway, and not every store has that request.
             .with_disable_bulk_delete(true)
             .with_retry(retries(RETRY_TIMEOUT));
+        if config.checksums.unwrap_or(true) {
+            // Buckets with Object Lock refuse uploads without one. The signature needs this hash anyway.
+            builder = builder.with_checksum_algorithm(Checksum::SHA256);
+        }
         if let Some(region) = &config.region {
             builder = builder.with_region(region);
         }
         if let Some(endpoint) = &config.endpoint {
-            builder = builder.with_endpoint(endpoint);
+            // This key is that of `AWS_ENDPOINT_URL_S3`, which takes precedence over the general one.
+            builder = builder.with_config(AmazonS3ConfigKey::S3Endpoint, endpoint);
         }
         if let Some(path) = &config.credentials_file {
-            let credentials = read_credentials(path)?;
+            // All three together: a session token of the environment belongs to another key.
+            let Credentials { access_key_id, secret_access_key, session_token } =
+                read_credentials(path)?;
+            let credential = AwsCredential {
+                key_id: access_key_id,
+                secret_key: secret_access_key,
+                token: session_token,
+            };
             builder = builder
-                .with_access_key_id(credentials.access_key_id)
-                .with_secret_access_key(credentials.secret_access_key);
-            if let Some(token) = credentials.session_token {
-                builder = builder.with_token(token);
-            }
+                .with_credentials(Arc::new(StaticCredentialProvider::new(credential)))
+                .with_skip_signature(false);
         }
         let wrong = |error| BackupError::Url { url: config.store.clone(), reason: reason(&error) };
         let store = Arc::new(builder.clone().build().map_err(wrong)?);
-        Ok(Self { store, builder: Arc::new(builder), prefix: Path::from(prefix) })
+        let builder = Arc::new(builder.with_credentials(Arc::clone(store.credentials())));
+        let uploads = ReqwestConnector::default().connect(&options).map_err(wrong)?;
+        Ok(Self { store, builder, uploads, prefix: Path::from(prefix) })
     }
 
     /// For requests that send so much at once. The client takes the time in which it sends for silence, so these have
-    /// a limit by their size instead, which also ends an answer that trickles.
+    /// a limit by their size instead, which also ends an answer that trickles. Connections and credentials are shared.
     fn sender(&self, bytes: u64) -> Result<AmazonS3, Failure> {
         let sending = Duration::from_secs(bytes / UPLOAD_RATE_MIN);
-        let limit = format!("{}s", (SILENCE_MAX + sending).as_secs());
+        let deadline = Deadline { client: self.uploads.clone(), limit: SILENCE_MAX + sending };
         let builder = AmazonS3Builder::clone(&self.builder)
             .with_retry(retries(RETRY_TIMEOUT + sending))
-            .with_config(AmazonS3ConfigKey::Client(ClientConfigKey::Timeout), &limit)
-            .with_config(AmazonS3ConfigKey::Client(ClientConfigKey::ReadTimeout), &limit);
+            .with_http_connector(deadline);
         builder.build().map_err(failure)
     }
 
@@ -238,7 +253,6 @@ fn client_options(ca_file: Option<&FilePath>) -> Result<ClientOptions, BackupErr
         .with_allow_http(true)
         // Of a whole object: a large one takes long. Silence is what counts.
         .with_timeout_disabled()
-        .with_read_timeout(SILENCE_MAX)
         .with_connect_timeout(CONNECT_TIMEOUT);
     if let Some(path) = ca_file {
         let file = |reason: String| BackupError::File { path: path.to_owned(), reason };

@@ -1,7 +1,11 @@
 //! The folder or bucket that backups are in.
 
 mod bucket;
+mod deadline;
 mod folder;
+mod shared;
+
+pub use shared::SharedStore;
 
 use crate::archive::{self, Complete, Piece, ShardLog, chain};
 use crate::config::StoreConfig;

@@ -274,3 +274,4 @@ fn other_places_are_refused() {
 }
 
 mod bucket;
+mod requests;

@@ -28,6 +28,8 @@ impl StoreArgs {
     pub(super) fn config(&self, cluster: &ClusterArgs) -> anyhow::Result<StoreConfig> {
         let own = cluster.file().map(|file| file.backup);
         let mut config = match (own, &self.from, &self.key_file) {
+            // Its endpoint and credentials are for that bucket.
+            (Ok(Some(own)), Some(from), _) if bucket_of(&own.store) == bucket_of(from) => own,
             // Needs no cluster.
             (_, Some(from), Some(key_file)) => StoreConfig::new(from, key_file),
             (own, _, _) => own?.context(
@@ -42,6 +44,10 @@ impl StoreArgs {
         }
         Ok(config)
     }
+}
+
+fn bucket_of(url: &str) -> Option<&str> {
+    url.strip_prefix("s3://")?.split('/').next()
 }
 
 /// A store with the keys of its backups.
