@@ -10,6 +10,7 @@ mod past;
 mod schedule;
 pub(super) mod snapshot;
 pub(super) mod source;
+mod spelling;
 pub(super) mod state;
 mod time;
 mod verify;

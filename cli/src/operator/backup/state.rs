@@ -25,7 +25,8 @@ const ENTRIES_PER_SECOND: u64 = 50_000;
 /// Which moment.
 #[derive(clap::Args, Clone, Debug)]
 pub(crate) struct MomentArgs {
-    /// Not a backup, but everything as it was at this time, like '2026-12-17 14:05' or '… 14:05:30.250'.
+    /// Not a backup, but everything as it was at this time, like '2026-12-17 14:05', '… 14:05:30.250 UTC' or
+    /// '17 Dec 2026 14:05 +01:00'.
     #[arg(long, value_name = "TIME", conflicts_with_all = ["backup", "before"])]
     at: Option<String>,
     /// If the clocks were set back and have shown that time twice: which of the two.

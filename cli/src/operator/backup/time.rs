@@ -1,8 +1,8 @@
 //! Moments as people write them.
 
-use anyhow::{Context, anyhow};
+use super::spelling;
+use anyhow::Context;
 use jiff::Timestamp;
-use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 
 /// In whose time moments are given and shown.
@@ -20,21 +20,9 @@ impl ZoneArgs {
         TimeZone::get(name).with_context(unknown)
     }
 
-    /// Unix time in ms of `2026-12-17 14:05`, with seconds and parts of them if wanted, or of a time with its
-    /// own offset like `2026-12-17T13:05:00Z`.
+    /// Unix time in ms of a time in any of the [spellings](spelling).
     pub(crate) fn parse(&self, text: &str) -> anyhow::Result<u64> {
-        let zone = self.zone()?;
-        let moment = match text.parse::<Timestamp>() {
-            Ok(moment) => moment,
-            Err(_) => {
-                let civil: Result<DateTime, _> = text.parse();
-                let civil =
-                    civil.map_err(|_| anyhow!("'{text}' is no time like '2026-12-17 14:05'"))?;
-                let moment = zone.to_ambiguous_timestamp(civil);
-                let two = "the clocks leave that time out there, or show it twice: give it in UTC";
-                moment.unambiguous().context(two)?
-            }
-        };
+        let moment = spelling::parse(text, &self.zone()?)?;
         u64::try_from(moment.as_millisecond()).context("that is too long ago")
     }
 
@@ -64,5 +52,17 @@ mod tests {
         let twice = berlin.parse("2026-10-25 02:30").unwrap_err().to_string();
         assert!(twice.contains("twice"), "{twice}");
         assert!(utc.parse("yesterday").is_err());
+    }
+
+    #[test]
+    fn what_is_shown_is_taken_back() {
+        // The first two are the same time of day in Berlin, before and after the clocks go back.
+        for unix_ms in [1_792_888_200_250, 1_792_891_800_250, 1_797_512_700_001] {
+            for zone in ["UTC", "Europe/Berlin", "America/Chicago", "Asia/Kathmandu", "Asia/Dubai"]
+            {
+                let zone = ZoneArgs { zone: Some(zone.to_owned()) };
+                assert_eq!(zone.parse(&zone.show(unix_ms)).unwrap(), unix_ms, "{zone:?}");
+            }
+        }
     }
 }
