@@ -29,6 +29,11 @@ impl Claim {
         Self { question, answer, confirmed: Mutex::new(clock::monotonic()) }
     }
 
+    /// Whether it is kept in this key.
+    pub(crate) fn is_in(&self, key: &[u8]) -> bool {
+        self.question.get(1).is_some_and(|own| own.as_bytes() == key)
+    }
+
     pub(crate) fn answer(&self) -> &str {
         &self.answer
     }
@@ -64,7 +69,10 @@ impl Claim {
     async fn ask(&self, target: &Target) -> anyhow::Result<()> {
         let mut confirmed = self.confirmed.lock().await;
         let asked = clock::monotonic();
-        let answer = target.call(&self.question).await?;
+        let answer = match target.call(&self.question).await {
+            Err(error) if crate::fill::is_of_wrong_type(&error) => anyhow::bail!(Lost),
+            answer => answer?,
+        };
         anyhow::ensure!(answer.as_bytes() == Some(self.answer.as_bytes()), Lost);
         *confirmed = asked;
         Ok(())

@@ -6,21 +6,22 @@
 use crate::claim::{self, Claim, Lost};
 use crate::cluster::ClusterArgs;
 use crate::evictions::{self, Evicted, Reading};
-use crate::load::{FENCE, OUTAGE_MAX, RETRY_PAUSE, Target};
+use crate::load::{self, FENCE, OUTAGE_MAX, RETRY_PAUSE, Target};
 use anyhow::{Context as _, bail, ensure};
 use holdfast_engine::rdb::{FileItem, FileKey, FileReader};
 use holdfast_platform::clock;
-use holdfast_proto::migration::{IMPORT_FINISHED, IMPORT_MARK, SlotSet};
+use holdfast_proto::migration::{IMPORT_FINISHED, IMPORT_MARK, SlotSet, is_restore_mark};
 use holdfast_proto::placement::{self, Placement};
 use holdfast_proto::slot::SLOT_COUNT;
 use holdfast_proto::v1;
 use std::collections::BTreeSet;
 use std::io::Read;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 pub(crate) const MARK: &str = holdfast_proto::migration::RESTORE_MARK;
 /// In the mark, between what fills the cluster and who does it.
-const BY: &str = "; run ";
+const BY: &str = holdfast_proto::migration::RESTORE_MARK_BY;
 /// Behind that, before the cluster's [`Setbacks`] when it began.
 const AFTER: &str = "; after ";
 /// Behind that, before the backup of what the cluster had.
@@ -48,7 +49,7 @@ struct PerhapsEvicted;
 /// begun it, since clients may have written to it for days.
 pub(crate) async fn run<T>(
     cluster: &ClusterArgs,
-    target: &Target,
+    target: &Arc<Target>,
     what: &str,
     load: impl Future<Output = anyhow::Result<T>>,
 ) -> anyhow::Result<T> {
@@ -254,17 +255,14 @@ pub(crate) fn is_out_of_memory(error: &anyhow::Error) -> bool {
     format!("{error:#}").contains(": OOM ")
 }
 
+/// `None` also if the key is a client's.
 async fn read_mark(target: &Target) -> anyhow::Result<Option<String>> {
-    let mark = target.call(&["GET", MARK]).await?;
-    Ok(mark.as_bytes().map(|mark| String::from_utf8_lossy(mark).into_owned()))
-}
-
-/// A client may have made anything of the key.
-async fn read_mark_if_string(target: &Target) -> anyhow::Result<Option<String>> {
-    match read_mark(target).await {
-        Err(error) if is_of_wrong_type(&error) => Ok(None),
-        mark => mark,
-    }
+    let value = match target.call(&["GET", MARK]).await {
+        Err(error) if is_of_wrong_type(&error) => return Ok(None),
+        value => value?,
+    };
+    let mark = value.as_bytes().filter(|value| is_restore_mark(value));
+    Ok(mark.map(|mark| String::from_utf8_lossy(mark).into_owned()))
 }
 
 /// A live import would go on writing for a moment after the cluster is emptied, and would not notice keys that are written over.
@@ -282,7 +280,7 @@ pub(crate) async fn refuse_if_importing(target: &Target) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn is_of_wrong_type(error: &anyhow::Error) -> bool {
+pub(crate) fn is_of_wrong_type(error: &anyhow::Error) -> bool {
     format!("{error:#}").contains(": WRONGTYPE ")
 }
 
@@ -362,7 +360,7 @@ async fn empty(
 
 /// This process fills the cluster.
 pub(crate) struct Mark<'a> {
-    target: &'a Target,
+    target: &'a Arc<Target>,
     claim: &'a Claim,
     /// When it took over from another one.
     taken: Option<Instant>,
@@ -373,14 +371,14 @@ impl<'a> Mark<'a> {
     /// one, if an attempt was cut off.
     pub(crate) async fn replace(
         cluster: &ClusterArgs,
-        target: &'a Target,
+        target: &'a Arc<Target>,
         what: &str,
         prepare: impl Future<Output = anyhow::Result<String>>,
     ) -> anyhow::Result<(Self, String)> {
         // Now: nothing is to fail between the emptying and the mark.
         let present = setbacks(cluster).await?;
         let text = mark_text(what, &present);
-        let found = read_mark_if_string(target).await?;
+        let found = read_mark(target).await?;
         refuse_if_ended(found.as_deref(), &present)?;
         refuse_if_importing(target).await?;
         let earlier =
@@ -405,7 +403,7 @@ impl<'a> Mark<'a> {
         .await?;
         // What clients write from now on is not in that backup.
         let mut until = clock::monotonic() + FENCE;
-        refuse_if_begun(found.as_deref(), read_mark_if_string(target).await?.as_deref())?;
+        refuse_if_begun(found.as_deref(), read_mark(target).await?.as_deref())?;
         refuse_if_importing(target).await?;
         let former = earlier.unwrap_or(&backup);
         if let Some(found) = found.as_ref().filter(|_| !is_fenced) {
@@ -449,7 +447,7 @@ impl<'a> Mark<'a> {
     }
 
     async fn set(
-        target: &'a Target,
+        target: &'a Arc<Target>,
         text: String,
         takes_over: bool,
         until: Duration,
@@ -471,17 +469,21 @@ impl<'a> Mark<'a> {
         Ok(Self { target, claim, taken: takes_over.then(Instant::now) })
     }
 
-    /// Says that everything is there.
+    /// Says that everything is there. A client's key of the same name takes its place.
     pub(crate) async fn remove(self) -> anyhow::Result<()> {
         if let Some(taken) = self.taken {
             // Until nothing of the other process is under way.
             tokio::time::sleep(FENCE.saturating_sub(taken.elapsed())).await;
         }
         self.claim.check_now(self.target).await?;
-        match self.target.write(&["DEL", MARK]).await {
+        let removed = match self.target.take_deferred() {
+            Some(key) => load::replace(self.target, 0, key).await,
+            None => self.target.write(&["DEL", MARK]).await.map(drop),
+        };
+        match removed {
             // An attempt whose answer was lost has ended the claim.
             Err(_) if !may_be_unfinished(self.target).await => Ok(()),
-            removed => removed.map(drop),
+            removed => removed,
         }
     }
 }

@@ -10,7 +10,7 @@ use crate::operator::present_uris;
 use anyhow::{Context, anyhow, bail, ensure};
 use holdfast_engine::rdb::{FileKey, kind};
 use holdfast_platform::clock;
-use holdfast_proto::migration::LOADER_NAME;
+use holdfast_proto::migration::{LOADER_NAME, is_restore_mark};
 use holdfast_proto::resp::reply::Value;
 use holdfast_proto::slot::Slot;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -51,6 +51,8 @@ pub(crate) struct Target {
     is_holdfast: bool,
     claim: OnceLock<Claim>,
     tally: Mutex<Tally>,
+    /// A key of the data that has the name of this process's [`MARK`], and so is stored last.
+    deferred: Mutex<Option<Key>>,
 }
 
 impl Target {
@@ -84,12 +86,18 @@ impl Target {
             is_holdfast: true,
             claim: OnceLock::new(),
             tally: Mutex::default(),
+            deferred: Mutex::default(),
         }
     }
 
     /// The keys that this process has loaded.
     pub(crate) fn tally(&self) -> MutexGuard<'_, Tally> {
         self.tally.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The key that has waited for the mark to go.
+    pub(crate) fn take_deferred(&self) -> Option<Key> {
+        self.deferred.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 
     /// From now on keys are loaded only while this holds.
@@ -309,6 +317,7 @@ struct Batch {
 
 /// Takes keys, on a thread for blocking work.
 pub(crate) struct Loader {
+    target: Arc<Target>,
     workers: Vec<mpsc::Sender<Batch>>,
     next: usize,
     batch: Batch,
@@ -326,7 +335,10 @@ pub(crate) fn start(target: &Arc<Target>, existing: Existing) -> (Loader, Worker
         sender
     };
     let workers = (0..CONNECTIONS).map(worker).collect();
-    (Loader { workers, next: 0, batch: Batch::default() }, Workers(tasks))
+    (
+        Loader { target: Arc::clone(target), workers, next: 0, batch: Batch::default() },
+        Workers(tasks),
+    )
 }
 
 /// Stores one key in the place of what has its name. Nothing of that is under way any more when this returns.
@@ -340,24 +352,35 @@ pub(crate) async fn replace(target: &Arc<Target>, database: u32, key: Key) -> an
 impl Loader {
     /// Fails only if a connection has failed for good; [`Workers::finish`] says why.
     pub(crate) fn add(&mut self, key: &FileKey) -> anyhow::Result<()> {
-        if key.database == 0 && key.name() == MARK.as_bytes() {
+        self.add_as(key.name(), key)
+    }
+
+    /// The same under another name.
+    pub(crate) fn add_as(&mut self, name: &[u8], key: &FileKey) -> anyhow::Result<()> {
+        let is_named_as_mark = key.database == 0 && name == MARK.as_bytes();
+        if is_named_as_mark && key.text().is_some_and(is_restore_mark) {
             eprintln!(
                 "holdfast: these data were saved while their cluster was being filled: keys may be missing"
             );
+            return Ok(());
+        }
+        let (name, value) = (name.to_vec(), key.dump());
+        let expires_ms = key.expires_ms.unwrap_or_default();
+        if is_named_as_mark && self.target.claim.get().is_some_and(|claim| claim.is_in(&name)) {
+            *self.target.deferred.lock().unwrap_or_else(PoisonError::into_inner) =
+                Some(Key { name, expires_ms, value });
             return Ok(());
         }
         if key.database != self.batch.database {
             self.send()?;
             self.batch.database = key.database;
         }
-        let value = key.dump();
-        let name = key.name().to_vec();
         if value.len() > VALUE_BYTES_MAX {
             // It is a batch of its own.
             self.send()?;
         }
         self.batch.bytes += name.len() + value.len();
-        self.batch.keys.push(Key { name, expires_ms: key.expires_ms.unwrap_or_default(), value });
+        self.batch.keys.push(Key { name, expires_ms, value });
         if self.batch.bytes >= BATCH_BYTES || self.batch.keys.len() >= BATCH_KEYS {
             self.send()?;
         }
@@ -505,11 +528,11 @@ async fn store_in_pieces(
     key: &Key,
     attempts: &mut usize,
 ) -> Result<(), Trouble> {
-    let (name, pieces) = (&key.name[..], &name_of_pieces(&key.name, *attempts)[..]);
+    let (name, pieces) = (&key.name[..], &name_of_pieces(key, *attempts)[..]);
     *attempts += 1;
     // Its own too, and some more: an earlier run may have been broken off.
     for attempt in 0..ATTEMPTS_CLEARED.max(*attempts) {
-        ask(connection, name, &[b"DEL", &name_of_pieces(name, attempt)]).await?;
+        ask(connection, name, &[b"DEL", &name_of_pieces(key, attempt)]).await?;
     }
     let is_there = ask(connection, name, &[b"EXISTS", name]).await? != Value::Integer(0);
     if is_there && existing == Existing::Stay {
@@ -596,10 +619,16 @@ async fn ask_at_once(
     }
 }
 
-/// In the key's slot, with a co-location rule for its prefix or without: no rule has a blank.
-fn name_of_pieces(key: &[u8], attempt: usize) -> Vec<u8> {
+/// With the checksum that ends the value, so that it is the name of no other key.
+fn name_of_pieces(key: &Key, attempt: usize) -> Vec<u8> {
+    let checksum = hex::encode(&key.value[key.value.len().saturating_sub(8)..]);
+    name_beside(&key.name, &format!("holdfast-pieces:{checksum}:{attempt}:"))
+}
+
+/// `key`, a blank, `label` and a number. It is in the key's slot, with a co-location rule for its prefix or without: no rule has a blank.
+pub(crate) fn name_beside(key: &[u8], label: &str) -> Vec<u8> {
     let slot = Slot::of_key(key);
-    let mut name = [key, format!(" holdfast-pieces:{attempt}:").as_bytes()].concat();
+    let mut name = [key, b" ", label.as_bytes()].concat();
     let slot_with = Slot::of_endings(&name);
     // One in 16,384 fits.
     let ending =
@@ -634,7 +663,8 @@ mod tests {
     fn pieces_gather_under_another_name_in_the_same_slot() {
         let long = vec![b'n'; 1 << 20];
         for key in [&long[..], b"", b"plain", b"a{tag}b", b"open{", b"{}empty", b"\xff}{"] {
-            let name = name_of_pieces(key, 0);
+            let name =
+                name_of_pieces(&Key { name: key.to_vec(), expires_ms: 0, value: vec![0] }, 0);
             assert!(name.len() > key.len() && name.starts_with(key));
             assert_eq!(Slot::of_key(&name), Slot::of_key(key));
         }

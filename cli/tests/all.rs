@@ -11,6 +11,7 @@ mod guarded_proxies;
 mod holes;
 mod imports;
 mod internal_tls;
+mod key_names;
 mod losses;
 mod old_folders;
 mod outages;

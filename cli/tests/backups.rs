@@ -687,7 +687,7 @@ async fn what_one_shard_has_no_room_for_replaces_nothing_and_a_full_cluster_is_r
         )
         .await;
     }
-    call(&mut client, &["SET", "holdfast:restoring", "cut off"]).await;
+    call(&mut client, &["SET", "holdfast:restoring", "cut off; run 0123456789abcdef"]).await;
     let large = json(&cluster.folder, &["backup", "create"]).await;
     json_or_nothing(&cluster.folder, &["parameters", "set", "maxmemory=8mb"]).await;
     let deadline = Instant::now() + Duration::from_secs(60);

@@ -177,7 +177,10 @@ async fn doctor_tells_of_a_long_pause_and_of_a_restore_that_was_cut_off() {
         let found = found_after(&["HSET", "holdfast:import", "phase", phase]).await;
         assert_eq!(found, [false, false, is_told]);
     }
-    assert_eq!(found_after(&["SET", "holdfast:restoring", "x"]).await, [false, false, true]);
+    for (value, is_told) in [("a client's", false), ("backup; run 0123456789abcdef", true)] {
+        let found = found_after(&["SET", "holdfast:restoring", value]).await;
+        assert_eq!(found, [false, false, is_told]);
+    }
 }
 
 #[tokio::test]

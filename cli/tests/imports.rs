@@ -42,10 +42,10 @@ async fn a_file_comes_in_whole_or_not_at_all() {
 }
 
 /// A live import in a process of its own.
-struct Import(Child);
+pub(crate) struct Import(Child);
 
 impl Import {
-    fn start(cluster: &Cluster, words: &[&str]) -> Self {
+    pub(crate) fn start(cluster: &Cluster, words: &[&str]) -> Self {
         let folder = cluster.folder.join("work");
         std::fs::create_dir_all(&folder).unwrap();
         let path = folder.join("errors");
@@ -57,7 +57,7 @@ impl Import {
         Self(command.spawn().unwrap())
     }
 
-    async fn finish(mut self, cluster: &Cluster) -> String {
+    pub(crate) async fn finish(mut self, cluster: &Cluster) -> String {
         let finished = json(&cluster.folder, &["import", "finish"]).await;
         assert!(self.0.wait().unwrap().success());
         finished["note"].as_str().unwrap().to_owned()
@@ -79,7 +79,7 @@ async fn end_of(source: &mut Connection) -> u64 {
 }
 
 /// Waits until the import has everything that was written so far.
-async fn catch_up(cluster: &Cluster, import: &mut Import, source: &mut Connection) {
+pub(crate) async fn catch_up(cluster: &Cluster, import: &mut Import, source: &mut Connection) {
     reach(cluster, import, end_of(source).await).await;
 }
 

@@ -853,7 +853,8 @@ fn a_shard_tells_of_the_marks_of_restores_and_imports() {
     let mut client = Client::new();
     for (command, expected) in [
         ("SET holdfast:other 1", false),
-        ("SET holdfast:restoring 1", true),
+        ("SET holdfast:restoring mine", false),
+        (r#"SET holdfast:restoring "backup; run 0123456789abcdef""#, true),
         ("FLUSHALL", false),
         ("HSET holdfast:import phase filling", true),
         ("HSET holdfast:import phase finished", false),

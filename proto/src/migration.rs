@@ -17,6 +17,8 @@ pub const OUTDATED: &str = "TRYAGAIN Slots have moved; the command was not execu
 pub const LOADER_NAME: &str = "holdfast-loader";
 /// A key of database 0 that is there until a restore, or the import of files, has finished.
 pub const RESTORE_MARK: &str = "holdfast:restoring";
+/// In its value, between what fills the cluster and the 16 hexadecimal digits that name the process.
+pub const RESTORE_MARK_BY: &str = "; run ";
 /// Likewise for the import from a running server.
 ///
 /// Keys that begin so say how far each slot is. A transaction whose first command is `SET key value IFEQ
@@ -25,6 +27,16 @@ pub const RESTORE_MARK: &str = "holdfast:restoring";
 pub const IMPORT_MARK: &str = "holdfast:import";
 /// That is a hash, which may stay for a while with this field and value.
 pub const IMPORT_FINISHED: (&str, &str) = ("phase", "finished");
+
+/// Whether this value of [`RESTORE_MARK`] is a restore's. A client may have a key of that name too.
+pub fn is_restore_mark(value: &[u8]) -> bool {
+    let names_process = |part: &[u8]| {
+        let digits = part.strip_prefix(RESTORE_MARK_BY.as_bytes());
+        digits.is_some_and(|digits| digits.iter().all(u8::is_ascii_hexdigit))
+    };
+    // The value is short, and a client's may be long.
+    value.len() <= 1 << 20 && value.windows(RESTORE_MARK_BY.len() + 16).any(names_process)
+}
 
 /// Bytes of a stamp.
 pub const STAMP_LEN: usize = 9;

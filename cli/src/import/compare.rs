@@ -2,7 +2,7 @@
 
 use super::caller::Caller;
 use super::expiry::{self, LATER_MS};
-use super::marks::is_own;
+use super::parking::{self, parked};
 use super::primaries;
 use super::scan::{Scan, for_each};
 use crate::cluster::ClusterArgs;
@@ -43,23 +43,30 @@ pub(crate) struct CompareArgs {
 struct Comparison {
     there: Caller,
     here: Caller,
+    /// The cluster has an import's own keys, and those of the source that have their names are parked.
+    is_importing: bool,
     full: bool,
 }
 
 pub(crate) async fn run(args: &CompareArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
     let target = Arc::new(Target::of(cluster).await?);
+    let is_importing = parking::is_importing(&mut Caller::new(Arc::clone(&target))).await?;
     let bar = ProgressBar::new_spinner();
     let (mut keys, mut differences) = (0, Vec::new());
     for source in primaries::discover(&args.uri, args.source_cacert.as_deref()).await? {
         let mut comparison = Comparison {
             there: Caller::new(Arc::new(Target::one(source.uri.clone(), source.tls.clone()))),
             here: Caller::new(Arc::clone(&target)),
+            is_importing,
             full: args.full,
         };
         for there in [true, false] {
             let mut scan = Scan::begin(comparison.side(there), "*").await?;
             while let Some((database, mut found)) = scan.next(comparison.side(there)).await? {
-                found.retain(|key| !is_own(key) && source.owns(key));
+                if is_importing && !there {
+                    found = parking::unpark_all(&found);
+                }
+                found.retain(|key| source.owns(key));
                 keys += if there { found.len() as u64 } else { 0 };
                 differences.extend(comparison.differences(database, found).await?);
                 bar.set_message(format!("{} keys compared", HumanCount(keys)));
@@ -144,7 +151,10 @@ impl Comparison {
     ) -> anyhow::Result<Vec<Seen>> {
         let questions: &[&str] =
             if self.full { &["TYPE", "PTTL", "DUMP"] } else { &["TYPE", "PTTL"] };
-        let answers = self.side(there).call_all(database, &for_each(keys, questions)).await?;
+        let is_parked = self.is_importing && !there;
+        let name = |key: &Vec<u8>| if is_parked { parked(key).into_owned() } else { key.clone() };
+        let keys: Vec<_> = keys.iter().map(name).collect();
+        let answers = self.side(there).call_all(database, &for_each(&keys, questions)).await?;
         answers.chunks(questions.len()).map(Seen::new).collect()
     }
 }

@@ -6,7 +6,7 @@ use super::caller::Caller;
 use super::events::Events;
 use super::lineage::Server;
 use super::live::SAVE_EVERY;
-use super::marks::is_own;
+use super::parking::{parked, unpark_all};
 use super::primaries::Info;
 use super::primaries::Source;
 use super::scan::{Scan, for_each};
@@ -85,8 +85,9 @@ impl Copier {
         self.events = Some(Events::subscribe(self.source.connect().await?).await?);
         // What is here already may be gone there.
         let mut scan = Scan::begin(&mut self.here, "*").await?;
-        while let Some((database, mut keys)) = scan.next(&mut self.here).await? {
-            keys.retain(|key| !is_own(key) && self.source.owns(key));
+        while let Some((database, keys)) = scan.next(&mut self.here).await? {
+            let mut keys = unpark_all(&keys);
+            keys.retain(|key| self.source.owns(key));
             self.copy(database, &keys).await?;
             self.catch_up().await?;
         }
@@ -124,14 +125,14 @@ impl Copier {
                     {
                         long.push((key, dump, u64::try_from(*ttl_ms).ok()));
                     }
-                    _ => commands.push(replacement(key, found)?),
+                    _ => commands.push(replacement(&parked(key), found)?),
                 }
             }
             self.here.execute_all(database, &commands).await?;
             let now_ms = if long.is_empty() { 0 } else { self.here.time_ms().await? };
             for (name, dump, ttl_ms) in long {
                 let expires_ms = ttl_ms.map_or(0, |ttl_ms| now_ms.saturating_add(ttl_ms));
-                let key = Key { name: name.clone(), expires_ms, value: dump.to_vec() };
+                let key = Key { name: parked(name).into_owned(), expires_ms, value: dump.to_vec() };
                 load::replace(&self.target, database, key).await?;
                 self.show_life().await?;
             }

@@ -1,6 +1,7 @@
 //! Files of Redis and Valkey: read once to see whether everything in them has a place here, and once more to load
 //! them.
 
+use super::parking::parked;
 use crate::load::{self, Existing, Target};
 use crate::progress;
 use anyhow::{Context, bail};
@@ -88,7 +89,7 @@ pub(super) async fn check(files: &[PathBuf], options: &Options) -> anyhow::Resul
     Ok(found)
 }
 
-/// Loads checked files. Keys expire so much later.
+/// Loads checked files. Keys expire so much later, which only a live import asks for.
 pub(super) async fn load(
     files: &[PathBuf],
     target: &Arc<Target>,
@@ -104,7 +105,10 @@ pub(super) async fn load(
                 match item {
                     FileItem::Key(mut key) => {
                         key.prolong(later_ms);
-                        loader.add(&key)?;
+                        match later_ms {
+                            0 => loader.add(&key)?,
+                            _ => loader.add_as(&parked(key.name()), &key)?,
+                        }
                     }
                     FileItem::Library(code) => drop(libraries.insert(code)),
                     FileItem::Unsupported(_) => {}

@@ -5,7 +5,7 @@ use super::caller::Caller;
 use super::copier::INEXACT;
 use super::follow::{Follower, folder_name, left_behind};
 use super::journal::Journal;
-use super::marks::{OWN, StreamId};
+use super::marks::{OWN, StreamId, is_own};
 use super::primaries::Info;
 use super::state::{self, Phase, State};
 use super::{ImportArgs, events, expiry, scan};
@@ -315,7 +315,8 @@ pub(super) async fn without_state(
     let count = expiry::settle(&mut own, true, &moments)
         .await
         .context("give keys back when they expire")?;
-    scan::delete(caller, &format!("{OWN}:*"), |_, _| true).await?;
+    scan::delete(caller, &format!("{OWN}:*"), |_, key| is_own(key)).await?;
+    super::parking::release(caller, false).await?;
     Ok(count)
 }
 
@@ -349,7 +350,7 @@ pub(super) async fn complete(
         }
     }
     // All but the first state, which `import finish` reads.
-    scan::delete(caller, &format!("{OWN}:*"), |_, _| true).await?;
+    scan::delete(caller, &format!("{OWN}:*"), |_, key| is_own(key)).await?;
     state.phase = Phase::Finished;
     state.write_own(caller).await
 }

@@ -32,9 +32,21 @@ pub(super) const OWN: &str = holdfast_proto::migration::IMPORT_MARK;
 /// What a mark says from the first command of a transaction to the last. It stays if one in between fails, also if nobody hears of that.
 pub(super) const FAILED: &str = "failed";
 
-/// Whether a key is the import's own.
-pub(crate) fn is_own(key: &[u8]) -> bool {
-    key.starts_with(OWN.as_bytes())
+/// Whether an import may use this name: for a state, a journal or a mark. While one runs, the source's keys of such
+/// names are [parked](super::parking).
+pub(super) fn is_own(key: &[u8]) -> bool {
+    let Some(Ok(rest)) = key.strip_prefix(OWN.as_bytes()).map(str::from_utf8) else { return false };
+    let is_number = |text: &str| !text.is_empty() && text.bytes().all(|it| it.is_ascii_digit());
+    let is_mark = |text: &str| {
+        text.strip_prefix('{').and_then(|it| it.strip_suffix('}')).is_some_and(is_number)
+    };
+    let is_of_stream = |text: &str| text == "journal" || is_mark(text);
+    match rest.split(':').collect::<Vec<_>>()[..] {
+        [""] => true,
+        ["", word] => is_number(word) || is_of_stream(word),
+        ["", stream, word] => is_number(stream) && is_of_stream(word),
+        _ => false,
+    }
 }
 
 /// Which primary's stream; each has keys of its own. The state of the first says where the whole import is.
@@ -92,6 +104,18 @@ pub(super) async fn read(caller: &mut Caller, stream: StreamId) -> anyhow::Resul
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_exact_names_are_an_imports() {
+        for stream in [StreamId(0), StreamId(12)] {
+            for key in [stream.state(), stream.journal(), stream.mark(Slot::default())] {
+                assert!(is_own(key.as_bytes()), "{key}");
+            }
+        }
+        for rest in ["ant", ":", ":users", ":{a}", ":1:2", ":journal:1", ":{1}x"] {
+            assert!(!is_own(format!("{OWN}{rest}").as_bytes()), "{rest}");
+        }
+    }
 
     #[test]
     fn every_slot_has_a_mark() {

@@ -13,6 +13,7 @@ mod lineage;
 mod live;
 mod marks;
 mod metrics;
+mod parking;
 mod primaries;
 mod queues;
 mod route;
@@ -43,7 +44,7 @@ use std::time::{Duration, Instant};
 
 pub(crate) use compare::{CompareArgs, run as compare};
 pub(crate) use expiry::undelayed;
-pub(crate) use marks::is_own;
+pub(crate) use parking::Undecided;
 
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// Whoever does the import says twice a second that it does.
@@ -283,7 +284,7 @@ async fn ask_to_finish(
             _ => tokio::time::sleep(LOOK_EVERY).await,
         }
     };
-    caller.call(0, &["DEL", marks::OWN]).await?;
+    parking::release(&mut caller, true).await?;
     if cluster.json {
         say!("{}", serde_json::json!({ "finished": true, "note": state.note }));
     } else {

@@ -1,6 +1,8 @@
 //! Which slots a command of the source concerns, and what it must be turned into where they are several.
 
 use super::expiry;
+use super::marks::is_own;
+use super::parking::parked;
 use super::stream::Command;
 use bytes::Bytes;
 use holdfast_proto::command::{self, flag};
@@ -65,6 +67,11 @@ pub(super) fn route(
     }
     expiry::delay(spec.name, &mut command);
     let keys = command::keys(spec, &command).map_err(|_| unknown())?;
+    for at in keys.iter().map(|key| key.index as usize) {
+        if is_own(&command[at]) {
+            command[at] = parked(&command[at]).into_owned().into();
+        }
+    }
     let keys: Vec<Bytes> = keys.iter().map(|key| command[key.index as usize].clone()).collect();
     let slot_of = |key: &Bytes| placement.slot_of(database as u16, key);
     let slot = keys.first().map(slot_of).ok_or_else(unknown)?;

@@ -7,7 +7,7 @@ use crate::output::say;
 use anyhow::Context;
 use holdfast_platform::mtls::Mode;
 use holdfast_platform::{clock, tls};
-use holdfast_proto::migration::{IMPORT_FINISHED, IMPORT_MARK};
+use holdfast_proto::migration::{IMPORT_FINISHED, IMPORT_MARK, is_restore_mark};
 use holdfast_proto::parameters::ClusterSettings;
 use holdfast_proto::v1::{AccessReply, ClusterSpec, NodeHealth, StatusReply, Topology};
 use holdfast_sentinel::core::crowding::Crowding;
@@ -282,8 +282,8 @@ async fn examine_service(mut proxies: Vec<Connection>) -> Option<Advice> {
             return Some(advice(text, UNPAUSE));
         }
     }
-    let mark = tokio::time::timeout(ANSWER_TIMEOUT, proxies.first_mut()?.call(&["EXISTS", MARK]));
-    if mark.await.ok()?.ok()?.as_integer() == Some(1) {
+    let mark = tokio::time::timeout(ANSWER_TIMEOUT, proxies.first_mut()?.call(&["GET", MARK]));
+    if mark.await.ok()?.ok()?.as_bytes().is_some_and(is_restore_mark) {
         return Some(advice(
             format!("a restore or import has not finished, keys may be missing (`GET {MARK}`)"),
             "unless it is still running: give the same command again. That goes on, or says why it must not",
@@ -292,7 +292,8 @@ async fn examine_service(mut proxies: Vec<Connection>) -> Option<Advice> {
     let (field, finished) = IMPORT_FINISHED;
     let ask = ["HGET", IMPORT_MARK, field];
     let phase = tokio::time::timeout(ANSWER_TIMEOUT, proxies.first_mut()?.call(&ask)).await;
-    if phase.ok()?.ok()?.as_bytes().is_some_and(|phase| phase != finished.as_bytes()) {
+    let phase = phase.ok()?.ok()?;
+    if !phase.is_error() && phase.as_bytes().is_some_and(|phase| phase != finished.as_bytes()) {
         return Some(advice(
             "an import from a running server has not finished, and no rebalance begins by itself until then",
             "see `holdfast import status`; if it has stopped and its source is gone, `holdfast import finish --without-source`",

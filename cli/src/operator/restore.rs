@@ -240,19 +240,23 @@ impl Filling<'_> {
         let (only, later_ms) = (self.args.only.clone(), self.later_ms);
         let reading = tokio::task::spawn_blocking(move || {
             let (mut libraries, mut keys) = (BTreeSet::new(), 0);
-            let is_wanted = |key: &FileKey| {
-                !import::is_own(key.name())
-                    && only.as_ref().is_none_or(|only| glob::matches(only.as_bytes(), key.name()))
+            let mut undecided = import::Undecided::default();
+            let mut add = |name: &[u8], key: &FileKey| {
+                if only.as_ref().is_none_or(|only| glob::matches(only.as_bytes(), name)) {
+                    loader.add_as(name, key)?;
+                    keys += 1;
+                }
+                anyhow::Ok(())
             };
             let mut take = |item: FileItem| {
                 match item {
-                    FileItem::Key(mut key) if is_wanted(&key) => {
+                    FileItem::Key(mut key) => {
                         key.change_expiries(|at| import::undelayed(at, state.at_ms));
                         key.prolong(later_ms);
-                        loader.add(&key)?;
-                        keys += 1;
+                        if let Some(key) = undecided.hold(key) {
+                            add(key.name(), &key)?;
+                        }
                     }
-                    FileItem::Key(_) => {}
                     FileItem::Library(code) => drop(libraries.insert(code)),
                     FileItem::Unsupported(found) => bail!("{}", found.what),
                 }
@@ -269,6 +273,7 @@ impl Filling<'_> {
                     }
                 }
             }
+            undecided.of_clients().try_for_each(|(name, key)| add(name, key))?;
             loader.finish()?;
             Ok((libraries, keys))
         });

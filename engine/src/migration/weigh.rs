@@ -8,7 +8,7 @@ use crate::keyspace::FIXED_BYTES;
 use crate::table::Keyed;
 use crate::value::ValueRef;
 use crate::value::packed::Item;
-use holdfast_proto::migration::{IMPORT_FINISHED, IMPORT_MARK, RESTORE_MARK};
+use holdfast_proto::migration::{IMPORT_FINISHED, IMPORT_MARK, RESTORE_MARK, is_restore_mark};
 use holdfast_proto::slot::Slot;
 use holdfast_proto::v1;
 
@@ -52,7 +52,7 @@ impl Engine {
             keys.entries.get_hashed(hash::hash(self.space.seed(), key), key).map(Entry::value)
         };
         let (field, finished) = IMPORT_FINISHED;
-        find(RESTORE_MARK).is_some()
+        matches!(find(RESTORE_MARK), Some(ValueRef::Str(value)) if is_restore_mark(value))
             || matches!(find(IMPORT_MARK), Some(ValueRef::Hash(state))
                 if state.get(field.as_bytes()).is_some_and(|phase| phase != Item::of(finished.as_bytes())))
     }

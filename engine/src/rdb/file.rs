@@ -7,6 +7,7 @@ use super::{Error, kind, opcode, payload, value};
 use crate::config::EngineLimits;
 use crate::entry::Entry;
 use crate::table::Keyed;
+use crate::value::ValueRef;
 use std::io::Read;
 
 /// Bytes of the magic and the version together.
@@ -52,6 +53,19 @@ impl std::fmt::Debug for FileKey {
 impl FileKey {
     pub fn name(&self) -> &[u8] {
         self.entry.key()
+    }
+
+    /// The value, if it is a string that is not stored as a number.
+    pub fn text(&self) -> Option<&[u8]> {
+        match self.entry.value() {
+            ValueRef::Str(text) => Some(text),
+            _ => None,
+        }
+    }
+
+    /// Whether the value is a hash with this field.
+    pub fn has_field(&self, field: &str) -> bool {
+        matches!(self.entry.value(), ValueRef::Hash(hash) if hash.get(field.as_bytes()).is_some())
     }
 
     /// Lets the key, and its fields if some expire, live longer.
