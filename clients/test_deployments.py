@@ -89,7 +89,9 @@ class Compose(unittest.TestCase):
                 own = folder / name
                 named = re.findall(r'"/config/(.*)"', (own / f"{name}.toml").read_text())
                 there = {str(file.relative_to(own)) for file in own.rglob("*") if file.is_file()}
-                self.assertEqual(there, {f"{name}.toml", *named})
+                # Nodes find this one beside their secret, and put it into backups.
+                beside = ["client-ca.pem"] if name.startswith("node") else []
+                self.assertEqual(there, {f"{name}.toml", *named, *beside})
 
     @unittest.skipUnless(compose(), "needs docker compose")
     def test_by_default_only_init_is_root_ports_are_on_loopback_and_backups_on_the_host(self):

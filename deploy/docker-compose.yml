@@ -176,7 +176,8 @@ services:
     environment:
       HOLDFAST_CLUSTER: /config
       HOLDFAST_VIA: proxy-1:6379,proxy-2:6379
-    volumes: ["config:/config:ro", "work:/work:nocopy", *backups]
+    # `restore` adds the CA of a lost cluster to the certificate in `config`.
+    volumes: ["config:/config", "work:/work:nocopy", *backups]
 
 networks:
   cluster:

@@ -22,6 +22,9 @@ pub enum BackupError {
     /// A manifest that is not written.
     #[error("the backup is not whole: {0}")]
     Unfit(String),
+    /// The backup that was to take the place of older ones.
+    #[error("backup {id} cannot be read back, so nothing older is removed: {error}")]
+    Unproven { id: String, error: Box<Self> },
     /// What was to be stored could not be read.
     #[error("{0}")]
     Source(std::io::Error),

@@ -2,9 +2,11 @@
 //!
 //! ```text
 //! CLUSTER-ID/full/BACKUP-ID/shard-N-XXXXXXXX.rdb.zst.enc   a checkpoint of each shard
+//! CLUSTER-ID/full/BACKUP-ID/configuration.zst.enc          users, settings and the clients' CA
 //! CLUSTER-ID/full/BACKUP-ID/manifest.json                  written last: without it there is no backup
 //! CLUSTER-ID/full/BACKUP-ID/pinned                         it stays until somebody deletes it
 //! CLUSTER-ID/full/BACKUP-ID/read-at-MS                     and while it is being read
+//! CLUSTER-ID/configuration/MS-FOUNDING.zst.enc             users and settings after a change
 //! ```
 //!
 //! The cores do no input or output: [`seal`] encrypts, [`manifest`] says what a backup consists of, [`retention`]
@@ -16,6 +18,7 @@
 
 pub mod archive;
 pub mod config;
+pub mod configuration;
 pub mod deletion;
 pub mod drill;
 pub mod error;

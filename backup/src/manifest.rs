@@ -2,6 +2,8 @@
 //! that wrote it need not exist any more.
 
 use aws_lc_rs::digest::{SHA256, digest};
+use holdfast_proto::topology::engine_seed;
+use holdfast_proto::v1;
 use serde::{Deserialize, Serialize};
 use std::cmp::Ordering;
 
@@ -28,6 +30,12 @@ pub struct Manifest {
     pub scheduled: bool,
     /// As they were when it was finished; empty: not known.
     pub groups: Vec<Group>,
+    /// A shard was restored or reseeded since the backup before, also one that has been removed since.
+    #[serde(default)]
+    pub follows_loss: bool,
+    /// It holds the cluster's [configuration](crate::configuration).
+    #[serde(default)]
+    pub has_configuration: bool,
     /// Logical databases of the cluster.
     pub databases: u32,
     pub shards: Vec<ShardPart>,
@@ -85,6 +93,11 @@ pub struct ShardPart {
 pub fn founding_of(hash_seed: u64) -> String {
     let text = [b"holdfast founding".as_slice(), &hash_seed.to_le_bytes()].concat();
     hex::encode(&digest(&SHA256, &text).as_ref()[..8])
+}
+
+/// The same for the shards of a running cluster.
+pub fn founding_in(topology: &v1::Topology) -> String {
+    founding_of(engine_seed(topology.spec.as_ref().map_or(0, |spec| spec.hash_seed)))
 }
 
 /// Both are known, and not the same.
@@ -155,7 +168,8 @@ impl Manifest {
     pub fn breaks_with(&self, earlier: &Self) -> bool {
         // The sentinels count the backups.
         let number = |it: &Self| it.id.rsplit_once('-')?.1.parse::<u64>().ok();
-        self.groups.iter().any(|own| earlier.groups.iter().any(|it| own.has_replaced(it)))
+        self.follows_loss
+            || self.groups.iter().any(|own| earlier.groups.iter().any(|it| own.has_replaced(it)))
             || number(self).zip(number(earlier)).is_some_and(|(own, other)| own <= other)
             || self
                 .shards
@@ -281,6 +295,8 @@ mod tests {
             ended_ms: 2,
             scheduled: false,
             groups: Vec::new(),
+            follows_loss: false,
+            has_configuration: false,
             databases: 16,
             shards: (1..).zip(slots).map(part).collect(),
         }

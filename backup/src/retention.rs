@@ -7,6 +7,7 @@ use crate::archive::{self, Piece};
 use crate::error::BackupError;
 use crate::manifest::{self, Manifest, ShardPart};
 use crate::store::{Object, Store};
+use crate::{KeyRing, configuration, transfer};
 use std::collections::{BTreeMap, BTreeSet};
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
@@ -197,9 +198,11 @@ pub struct Removed {
     pub bytes: u64,
 }
 
-/// Removes a cluster's backups that have had their time, and what unfinished ones left behind.
+/// Removes a cluster's backups that have had their time, and what unfinished ones left behind. Nothing is removed until the
+/// newest backup has been read back with these keys.
 pub async fn prune(
     store: &Store,
+    keys: &KeyRing,
     cluster_id: &str,
     keep: &Keep,
     now_ms: u64,
@@ -231,7 +234,16 @@ pub async fn prune(
         finished.iter().filter(|backup| backup.begun_ms + ABANDONED_AFTER_MS < newest.begun_ms);
     let old = old.map(|backup| backup.id.as_str()).max().unwrap_or_default();
     let abandoned = unfinished.iter().map(String::as_str).filter(|id| *id < old);
-    let expired = expired(&finished, keep, now_ms).into_iter().map(|backup| backup.id.as_str());
+    let mut expired = expired(&finished, keep, now_ms);
+    // If the key file was replaced and not rotated, the key that the operator has exported opens none of the later ones.
+    let lacks_key = |backup: &&Manifest| backup.shards.iter().any(|part| !keys.has(&part.key_id));
+    let last_of_other_key = finished.iter().filter(lacks_key).max_by_key(|backup| backup.begun_ms);
+    expired.retain(|backup| Some(*backup) != last_of_other_key);
+    let (needless, from_ms) = (needless_log(&finished, keep), log_kept_from_ms(&finished, keep));
+    if !expired.is_empty() || from_ms.is_some() {
+        prove(store, keys, &newest).await?;
+    }
+    let expired = expired.into_iter().map(|backup| backup.id.as_str());
     let (mut removed, mut failure) = (Removed::default(), None);
     for id in expired.chain(abandoned) {
         if !store.holds(cluster_id, id).await?.hold(now_ms) {
@@ -252,7 +264,7 @@ pub async fn prune(
             return outcome(removed);
         }
     }
-    let (needless, from_ms) = (needless_log(&finished, keep), log_kept_from_ms(&finished, keep));
+    configuration::prune(store, cluster_id, from_ms.unwrap_or_default()).await?;
     for shard in store.log_shards(cluster_id).await? {
         // A shard that is in no recent backup is new, or was removed.
         let is_needless = |piece: &Piece| match needless.get(&shard) {
@@ -262,6 +274,17 @@ pub async fn prune(
         removed.bytes += prune_log(store, cluster_id, shard, is_needless).await?;
     }
     outcome(removed)
+}
+
+/// Reads back every object of a backup that is to take the place of what came before it.
+async fn prove(store: &Store, keys: &KeyRing, backup: &Manifest) -> Result<(), BackupError> {
+    let checkpoints = backup.shards.iter().map(|part| backup.object_name(part));
+    let configuration = backup.has_configuration.then(|| configuration::name_in(backup));
+    let unproven = |error| BackupError::Unproven { id: backup.id.clone(), error: Box::new(error) };
+    for name in checkpoints.chain(configuration).collect::<Vec<_>>() {
+        transfer::read_through(store, keys, &name).await.map_err(unproven)?;
+    }
+    Ok(())
 }
 
 async fn has_log_after(store: &Store, cluster_id: &str, ms: u64) -> Result<bool, BackupError> {
@@ -302,7 +325,12 @@ pub async fn remove_failed(
 }
 
 /// Removes the archived log that leads up to a backup, whatever its age. Returns how many bytes that freed.
-pub async fn prune_log_before(store: &Store, backup: &Manifest) -> Result<u64, BackupError> {
+pub async fn prune_log_before(
+    store: &Store,
+    keys: &KeyRing,
+    backup: &Manifest,
+) -> Result<u64, BackupError> {
+    prove(store, keys, backup).await?;
     let mut freed = 0;
     for shard in store.log_shards(&backup.cluster_id).await? {
         let is_needless = |piece: &Piece| match backup.part(shard) {
@@ -355,6 +383,8 @@ mod tests {
             ended_ms: 0,
             scheduled: true,
             groups: Vec::new(),
+            follows_loss: false,
+            has_configuration: false,
             databases: 16,
             shards: Vec::new(),
         }
@@ -466,6 +496,8 @@ mod tests {
             1,
             "who scales daily has no room for two more each time"
         );
+        removed[10].follows_loss = true;
+        assert_eq!(kept(&removed[..12], keep), ["0110", "0111", "0112"], "restored, then removed");
         for all in [recovered, put_back] {
             assert_eq!(expired(&all[9..11], &keep, FRIDAY_MS + 25 * DAY_MS), [&all[9]]);
             // Pruned after each, as it happens.

@@ -96,7 +96,7 @@ pub async fn upload(
 }
 
 /// On a thread of its own: a priority cannot be raised again.
-fn with_low_priority(work: impl FnOnce() -> io::Result<Stored> + Send) -> io::Result<Stored> {
+fn with_low_priority<T: Send>(work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
     std::thread::scope(|scope| {
         let thread =
             std::thread::Builder::new().name("backup".to_owned()).spawn_scoped(scope, || {
@@ -210,6 +210,18 @@ pub async fn open(
     let opener = Some(Opener::new(keys.clone(), name));
     let opened = OpenedObject { name: name.to_owned(), opener, pieces, plain: Vec::new(), at: 0 };
     zstd::Decoder::new(opened).map_err(BackupError::Source)
+}
+
+/// Reads an object to its end, at low priority, which authenticates every byte of it.
+pub(crate) async fn read_through(
+    store: &Store,
+    keys: &KeyRing,
+    name: &str,
+) -> Result<(), BackupError> {
+    let mut object = open(store, keys, name).await?;
+    let read = move || with_low_priority(|| io::copy(&mut object, &mut io::sink()));
+    let read = tokio::task::spawn_blocking(read).await;
+    read.unwrap_or_else(|panic| Err(io::Error::other(panic))).map(drop).map_err(BackupError::Source)
 }
 
 /// Decrypts an object piece by piece.

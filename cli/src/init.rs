@@ -35,7 +35,8 @@ const BACKUP_KEY: &str = "backup.key";
 ///
 /// Changes nothing if the folder has them already. `--hand-out` sorts out what is to be copied to each process.
 /// Processes may share machines.
-/// `ca.key` and `internal-ca.key` sign certificates: no process needs them.
+/// `ca.key` and `internal-ca.key` sign certificates: no process needs them. Nodes get `client-ca.pem`, which holds the
+/// former, to put it into backups.
 #[derive(clap::Args, Debug, Clone)]
 pub(crate) struct InitArgs {
     /// Folder to write into.
@@ -102,6 +103,7 @@ pub(crate) fn run(args: &InitArgs) -> anyhow::Result<()> {
     write(args)?;
     // It is not there after an earlier run.
     let _ = std::fs::remove_file(args.dir.join(UNFINISHED));
+    crate::deployment::client_ca::export(&args.dir.join("tls"), &args.dir);
     if let Some(folder) = &args.hand_out {
         // The processes must start also if this fails.
         if let Err(error) = renewal::renew_due(&args.dir, certificates::now_s()) {

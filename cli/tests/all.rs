@@ -25,4 +25,5 @@ mod scripts;
 mod snapshot_reads;
 mod spares;
 mod startup_errors;
+mod total_loss;
 mod volumes;

@@ -854,7 +854,10 @@ fn a_shard_tells_of_the_marks_of_restores_and_imports() {
     for (command, expected) in [
         ("SET holdfast:other 1", false),
         ("SET holdfast:restoring mine", false),
-        (r#"SET holdfast:restoring "backup; run 0123456789abcdef""#, true),
+        (
+            r"EVAL redis.call('SET',KEYS[1],';\032run\0320123456789abcdef') 1 holdfast:restoring",
+            true,
+        ),
         ("FLUSHALL", false),
         ("HSET holdfast:import phase filling", true),
         ("HSET holdfast:import phase finished", false),

@@ -13,7 +13,9 @@ use crate::shared::NodeShared;
 use anyhow::{Context, bail, ensure};
 use holdfast_backup::manifest::{self, FORMAT, Manifest, ShardPart};
 use holdfast_backup::retention::{self, Keep};
-use holdfast_backup::{BackupError, KeyRing, SharedStore, Store, StoreConfig, transfer};
+use holdfast_backup::{
+    BackupError, KeyRing, SharedStore, Store, StoreConfig, configuration, transfer,
+};
 use holdfast_consensus::log::writer::LogWriterHandle;
 use holdfast_engine::CheckpointSummary;
 use holdfast_platform::config_file::to_hex;
@@ -40,6 +42,8 @@ const ROUND_TIMEOUT: Duration = Duration::from_secs(2);
 /// What this node stores, and where.
 pub(crate) struct Backups {
     store: Option<Arc<SharedStore>>,
+    /// See [`configuration::CLIENT_CA_FILE`].
+    pub(crate) client_ca_file: Option<PathBuf>,
     /// By backup and shard.
     uploads: Mutex<BTreeMap<(String, u32), Arc<Upload>>>,
     pub(crate) archiving: Gate,
@@ -78,11 +82,16 @@ impl From<Failure> for Status {
 }
 
 impl Backups {
-    pub(crate) fn new(config: Option<StoreConfig>, memory_bytes: u64) -> Self {
+    pub(crate) fn new(
+        config: Option<StoreConfig>,
+        secret_file: Option<&Path>,
+        memory_bytes: u64,
+    ) -> Self {
         /// With the parts that are on their way to a bucket.
         const UPLOAD_BYTES: u64 = 32 << 20;
         Self {
             store: config.map(|config| Arc::new(SharedStore::new(config))),
+            client_ca_file: secret_file.map(|it| it.with_file_name(configuration::CLIENT_CA_FILE)),
             uploads: Mutex::default(),
             // A piece is held as entries, as content, and in parts.
             archiving: Gate::new(memory_bytes, 3 * holdfast_backup::archive::PIECE_BYTES),
@@ -158,18 +167,27 @@ impl Backups {
         &self,
         node: &Arc<NodeShared>,
         manifest: Manifest,
+        configuration: Option<v1::Configuration>,
         keep: Option<v1::KeepBackups>,
         events: &mpsc::UnboundedSender<HostEvent>,
     ) -> Result<(), Status> {
         let shared = self.store()?;
         let stored = async {
             let store = shared.open()?;
-            store.finish_backup(&manifest).await.map(|()| store)
+            let keys = KeyRing::load(&shared.config().key_file)?;
+            // A backup that has ended stays as it is, although the order may come again.
+            if let Some(configuration) = &configuration
+                && store.manifest(&manifest.cluster_id, &manifest.id).await.is_err()
+            {
+                configuration::store_in_backup(&store, &keys, &manifest, configuration).await?;
+            }
+            store.finish_backup(&manifest).await.map(|()| (store, keys))
         };
-        let store = stored.await.map_err(|error| Failure::from(anyhow::Error::from(error)))?;
+        let (store, keys) =
+            stored.await.map_err(|error| Failure::from(anyhow::Error::from(error)))?;
         if let Some(v1::KeepBackups { days, weeks, months, moments }) = keep {
             let keep = Keep { days, weeks, months, moments };
-            tokio::spawn(prune(Arc::clone(node), store, keep, events.clone()));
+            tokio::spawn(prune(Arc::clone(node), store, keys, keep, events.clone()));
         }
         Ok(())
     }
@@ -178,11 +196,12 @@ impl Backups {
 async fn prune(
     node: Arc<NodeShared>,
     store: Store,
+    keys: KeyRing,
     keep: Keep,
     events: mpsc::UnboundedSender<HostEvent>,
 ) {
     let (cluster_id, now_ms) = (to_hex(&node.cluster_id), node.clock.unix_us() / 1000);
-    let (kind, text) = match retention::prune(&store, &cluster_id, &keep, now_ms).await {
+    let (kind, text) = match retention::prune(&store, &keys, &cluster_id, &keep, now_ms).await {
         Ok(removed) if removed.backups.is_empty() => return,
         Ok(removed) => {
             let (names, bytes) = (removed.backups.join(", "), removed.bytes);
@@ -341,7 +360,7 @@ pub(crate) fn manifest_of(
     node: &NodeShared,
     topology: &v1::Topology,
     backup: v1::Backup,
-    databases: u32,
+    request: &v1::StoreManifestRequest,
 ) -> Manifest {
     let groups = topology.shards.iter().map(|shard| manifest::Group {
         shard: shard.id,
@@ -360,7 +379,9 @@ pub(crate) fn manifest_of(
         ended_ms,
         scheduled: backup.due_ms != 0,
         groups: groups.collect(),
-        databases,
+        follows_loss: request.follows_loss,
+        has_configuration: request.configuration.is_some(),
+        databases: request.databases,
         shards,
     }
 }

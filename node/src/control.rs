@@ -29,6 +29,8 @@ use tonic::{Request, Response, Status};
 
 /// Bytes per message of a checkpoint transfer.
 const CHUNK_BYTES: usize = 256 * 1024;
+/// The longest request has a cluster's configuration: 8 MiB of users and settings, 4 MiB of groups, 1 MiB of credentials.
+pub(crate) const REQUEST_BYTES_MAX: usize = 16 << 20;
 /// Chunks read ahead of the receiver.
 const CHUNKS_AHEAD: usize = 2;
 /// Only a membership change may take longer; it may still happen then.
@@ -197,16 +199,33 @@ impl NodeControl for Handlers {
         self.backups.store_shard(&self.node, handle, folder, request).map(Response::new)
     }
 
+    async fn archive_configuration(
+        &self,
+        request: Request<v1::ArchiveConfigurationRequest>,
+    ) -> Result<Response<v1::ArchiveConfigurationReply>, Status> {
+        let request = request.into_inner();
+        self.check(&request.secret)?;
+        let changed =
+            request.configuration.ok_or_else(|| Status::invalid_argument("it is empty"))?;
+        let topology = Arc::clone(&self.topology.borrow());
+        let changed = self.backups.complete(&topology, changed);
+        self.backups.archive_configuration(&to_hex(&self.node.cluster_id), &changed).await?;
+        Ok(Response::new(v1::ArchiveConfigurationReply {}))
+    }
+
     async fn store_manifest(
         &self,
         request: Request<v1::StoreManifestRequest>,
     ) -> Result<Response<v1::StoreManifestReply>, Status> {
-        let request = request.into_inner();
+        let mut request = request.into_inner();
         self.check(&request.secret)?;
-        let backup = request.backup.ok_or_else(|| Status::invalid_argument("no backup"))?;
-        let manifest =
-            backups::manifest_of(&self.node, &self.topology.borrow(), backup, request.databases);
-        self.backups.store_manifest(&self.node, manifest, request.keep, &self.events).await?;
+        let backup = request.backup.take().ok_or_else(|| Status::invalid_argument("no backup"))?;
+        let topology = Arc::clone(&self.topology.borrow());
+        let manifest = backups::manifest_of(&self.node, &topology, backup, &request);
+        let configuration = request.configuration.map(|it| self.backups.complete(&topology, it));
+        self.backups
+            .store_manifest(&self.node, manifest, configuration, request.keep, &self.events)
+            .await?;
         Ok(Response::new(v1::StoreManifestReply {}))
     }
 }
@@ -275,7 +294,8 @@ impl Services {
         Self {
             own: control.node.node.0,
             topology: control.topology.clone(),
-            control: NodeControlServer::from_arc(Arc::clone(&control)),
+            control: NodeControlServer::from_arc(Arc::clone(&control))
+                .max_decoding_message_size(REQUEST_BYTES_MAX),
             store: BackupStoreServer::from_arc(Arc::clone(&control)),
             source: CheckpointSourceServer::from_arc(control),
         }

@@ -42,6 +42,7 @@ mod checkpoint_disk;
 mod checkpoint_files;
 mod cluster_clock;
 pub mod config;
+mod configuration;
 mod consensus_loop;
 mod control;
 mod core;

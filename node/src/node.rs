@@ -231,7 +231,11 @@ impl Node {
         if let Some(inquiry) = cluster.inquiry.take() {
             control.spawn(age::run(Arc::clone(&shared), age, inquiry));
         }
-        let backups = Arc::new(Backups::new(config.backup, shared.memory_bytes));
+        let backups = Arc::new(Backups::new(
+            config.backup,
+            config.secret_file.as_deref(),
+            shared.memory_bytes,
+        ));
         let threads = Vec::new();
         let starter = Starter { start, shared, backups, data, control, bound, threads };
         starter.start(cluster, log, stored)
@@ -666,8 +670,10 @@ impl Starter {
         self.control.spawn(crate::allocator::bursts::run(Arc::clone(&self.shared)));
         let listener = tokio::net::TcpListener::from_std(self.bound.control.try_clone()?)?;
         let (mtls, services) = (self.shared.mtls.clone(), Services::new(control));
-        // The longest message is tonic's default.
-        let limits = grpc::Limits { connections: internal_strangers_max(), message_bytes: 4 << 20 };
+        let limits = grpc::Limits {
+            connections: internal_strangers_max(),
+            message_bytes: crate::control::REQUEST_BYTES_MAX,
+        };
         let service = grpc::serve(listener, mtls, limits, self.shared.secret, callers_of, services);
         let stop = self.shared.stop.clone();
         self.control.spawn(async move {

@@ -377,8 +377,7 @@ pub(crate) fn engine_config(cluster_id: &[u8; 16], spec: &v1::ClusterSpec) -> En
     let databases = u16::try_from(spec.databases).unwrap_or(u16::MAX);
     EngineConfig {
         databases: if databases == 0 { 16 } else { databases },
-        // The same for all shards, so that the cursors of HSCAN and its kin outlast a move.
-        hash_seed: seed.wrapping_add(0x9e37_79b9_7f4a_7c15),
+        hash_seed: holdfast_proto::topology::engine_seed(seed),
         ..EngineConfig::default()
     }
 }

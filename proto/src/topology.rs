@@ -35,6 +35,12 @@ impl Founding {
     }
 }
 
+/// The hash seed of the engines in a cluster with this seed. It is the same for all shards, so that the cursors of HSCAN and its
+/// kin outlast a move.
+pub fn engine_seed(cluster_seed: u64) -> u64 {
+    cluster_seed.wrapping_add(0x9e37_79b9_7f4a_7c15)
+}
+
 impl v1::Topology {
     /// Not known before there are shards: sentinels without any may still go on from what the nodes know.
     pub fn founding(&self) -> Founding {

@@ -28,6 +28,9 @@ const FAILURES_TOLD: u32 = 3;
 /// Between two looks at the schedule.
 const SCHEDULE_EVERY: Duration = Duration::from_secs(10);
 
+/// The events of a shard that goes on without some of its writes, which the last backup may still have.
+const LOSSES: [&str; 2] = ["shard-restoring", "shard-refounded"];
+
 #[derive(Default)]
 struct Verifying {
     is_under_way: AtomicBool,
@@ -143,7 +146,7 @@ fn verify(sentinel: &Arc<Sentinel>, group: &Published, verifying: &Arc<Verifying
 }
 
 /// A live node with a store: one without a primary, if there is one, and after each refusal the next.
-fn reader<'a>(
+pub(crate) fn reader<'a>(
     view: &ClusterView,
     topology: &'a v1::Topology,
     refusals: u32,
@@ -246,7 +249,20 @@ async fn carry_out(sentinel: &Sentinel, order: &Order) -> Result<Answer, Status>
                 months: settings.backup_keep_months,
                 moments: settings.backup_log_interval > 0,
             });
-            sentinel.orders.store_manifest(&node, backup.clone(), *databases, keep).await?;
+            let now_ms = unix_ms(sentinel).unwrap_or_else(clock::wall_ms);
+            let last_good_ms = group.metadata.backups().last_good_ms();
+            let is_loss = |event: &v1::Event| {
+                event.time_ms >= last_good_ms && LOSSES.contains(&event.kind.as_str())
+            };
+            let request = v1::StoreManifestRequest {
+                backup: Some(backup.clone()),
+                databases: *databases,
+                keep,
+                configuration: Some(crate::configuration::of(&group, now_ms)),
+                follows_loss: group.metadata.events_after(0, 0).any(is_loss),
+                ..Default::default()
+            };
+            sentinel.orders.store_manifest(&node, request).await?;
             Ok(Answer::ManifestStored)
         }
     }

@@ -15,6 +15,7 @@ mod ages;
 mod archive;
 mod backups;
 mod certificates;
+mod configuration;
 mod control;
 mod driver;
 mod expiry;

@@ -181,14 +181,24 @@ impl Orders {
     pub(crate) async fn store_manifest(
         &self,
         to: &Addressee,
-        backup: v1::Backup,
-        databases: u32,
-        keep: Option<v1::KeepBackups>,
+        request: v1::StoreManifestRequest,
     ) -> Result<v1::StoreManifestReply, Status> {
-        let (secret, backup) = (self.secret.clone(), Some(backup));
-        let request = v1::StoreManifestRequest { secret, backup, databases, keep };
+        let request = v1::StoreManifestRequest { secret: self.secret.clone(), ..request };
         self.ask(to.callee(), STORE, request, |channel, request| async move {
             node(channel).store_manifest(request).await
+        })
+        .await
+    }
+
+    pub(crate) async fn archive_configuration(
+        &self,
+        to: &Addressee,
+        changed: v1::Configuration,
+    ) -> Result<v1::ArchiveConfigurationReply, Status> {
+        let (secret, configuration) = (self.secret.clone(), Some(changed));
+        let request = v1::ArchiveConfigurationRequest { secret, configuration };
+        self.ask(to.callee(), STORE, request, |channel, request| async move {
+            node(channel).archive_configuration(request).await
         })
         .await
     }

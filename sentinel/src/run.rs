@@ -134,6 +134,7 @@ async fn serve(
     tokio::spawn(expiry::run(sentinel.group.clone(), Arc::clone(&sentinel.sight)));
     tokio::spawn(crate::recall::run(Arc::clone(&sentinel)));
     tokio::spawn(archive::run(Arc::clone(&sentinel)));
+    tokio::spawn(crate::configuration::run(Arc::clone(&sentinel)));
     if let Some(listener) = metrics {
         let (sentinel, group) = (Arc::clone(&sentinel), sentinel.group.clone());
         let metrics = move || std::future::ready(metrics::render(&sentinel));

@@ -264,6 +264,13 @@ impl NodeControl for FakeNode {
         Ok(Response::new(v1::Topology { spec, ..Default::default() }))
     }
 
+    async fn archive_configuration(
+        &self,
+        _: Request<v1::ArchiveConfigurationRequest>,
+    ) -> Result<Response<v1::ArchiveConfigurationReply>, Status> {
+        unused()
+    }
+
     async fn verify_backup(
         &self,
         _: Request<v1::VerifyBackupRequest>,

@@ -175,6 +175,8 @@ mod tests {
             ended_ms: 0,
             scheduled: true,
             groups: Vec::new(),
+            follows_loss: false,
+            has_configuration: false,
             databases: 16,
             shards: vec![part(1, first), part(2, second)],
         }

@@ -9,6 +9,7 @@ pub use shared::SharedStore;
 
 use crate::archive::{self, Complete, Piece, ShardLog, chain};
 use crate::config::StoreConfig;
+use crate::configuration;
 use crate::error::BackupError;
 use crate::manifest::{self, Manifest};
 use crate::retention::Holds;
@@ -223,7 +224,10 @@ impl Store {
                 None => Some(format!("{name} is missing")),
             }
         });
-        Ok(wrong.collect())
+        let lacks_configuration = manifest.has_configuration
+            && objects.iter().all(|object| object.name != configuration::NAME);
+        let name = lacks_configuration.then(|| configuration::name_in(manifest));
+        Ok(wrong.chain(name.map(|name| format!("{name} is missing"))).collect())
     }
 
     /// All of [`Self::backups`], each with its manifest, unless that is [`BackupError::Missing`] or [`BackupError::Damaged`].

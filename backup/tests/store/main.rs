@@ -169,9 +169,21 @@ fn manifest() -> Manifest {
         ended_ms: 2,
         scheduled: true,
         groups: Vec::new(),
+        follows_loss: false,
+        has_configuration: false,
         databases: 16,
         shards: vec![part],
     }
+}
+
+/// Stores a manifest with an object for its only shard.
+async fn put_backup(store: &Store, keys: &KeyRing, mut backup: Manifest) -> Manifest {
+    let (name, content) = (backup.object_name(&backup.shards[0]), transfer::Content::Checkpoint);
+    let stored = transfer::upload(store, keys, &name, content, 1, &b"x"[..], Arc::default()).await;
+    backup.shards[0].stored_bytes = stored.unwrap().bytes;
+    backup.shards[0].key_id = keys.current().id();
+    store.finish_backup(&backup).await.unwrap();
+    backup
 }
 
 #[tokio::test]
@@ -189,11 +201,10 @@ async fn a_backup_from_the_future_does_not_push_the_others_out() {
     let store = Store::open(&StoreConfig::new(url, "")).unwrap();
     for (id, day) in [("old", 1), ("future", 400), ("new", 2)] {
         let backup = Manifest { id: id.to_owned(), begun_ms: day * DAY_MS, ..manifest() };
-        let name = manifest::manifest_name(CLUSTER, id);
-        store.put(&name, backup.to_json().into_bytes()).await.unwrap();
+        put_backup(&store, &keys("0a"), backup).await;
     }
     let keep = retention::Keep { days: 1, weeks: 0, months: 0, moments: false };
-    let removed = retention::prune(&store, CLUSTER, &keep, 2 * DAY_MS).await.unwrap();
+    let removed = retention::prune(&store, &keys("0a"), CLUSTER, &keep, 2 * DAY_MS).await.unwrap();
     assert_eq!(removed.backups, ["old"]);
 }
 
@@ -210,9 +221,9 @@ async fn a_recent_log_keeps_its_backup_though_archiving_is_off() {
     let keep = retention::Keep { days: 1, ..Default::default() };
     for (day, gone) in [(1, vec![]), (2, vec![]), (3, vec!["2", "1"])] {
         let backup = Manifest { id: day.to_string(), begun_ms: day * DAY_MS, ..manifest() };
-        let name = manifest::manifest_name(CLUSTER, &backup.id);
-        store.put(&name, backup.to_json().into_bytes()).await.unwrap();
-        let removed = retention::prune(&store, CLUSTER, &keep, day * DAY_MS).await.unwrap();
+        put_backup(&store, &keys("0a"), backup).await;
+        let removed =
+            retention::prune(&store, &keys("0a"), CLUSTER, &keep, day * DAY_MS).await.unwrap();
         assert_eq!(removed.backups, gone);
     }
 }
@@ -240,11 +251,10 @@ async fn backups_of_another_founding_are_not_pushed_out() {
     for (id, day, seed) in [("foreign", 1, 7), ("old", 2, 8), ("new", 3, 8)] {
         let mut backup = Manifest { id: id.to_owned(), begun_ms: day * DAY_MS, ..manifest() };
         backup.shards[0].founding = manifest::founding_of(seed);
-        let name = manifest::manifest_name(CLUSTER, id);
-        store.put(&name, backup.to_json().into_bytes()).await.unwrap();
+        put_backup(&store, &keys("0a"), backup).await;
     }
     let keep = retention::Keep { days: 1, weeks: 0, months: 0, moments: false };
-    let removed = retention::prune(&store, CLUSTER, &keep, 3 * DAY_MS).await.unwrap();
+    let removed = retention::prune(&store, &keys("0a"), CLUSTER, &keep, 3 * DAY_MS).await.unwrap();
     assert_eq!(removed.backups, ["old"]);
 }
 
@@ -255,6 +265,7 @@ async fn the_log_before_a_backup_goes_on_request() {
     let store = Store::open(&StoreConfig::new(url, "")).unwrap();
     let mut backup = Manifest { begun_ms: 25, ..manifest() };
     (backup.shards[0].shard, backup.shards[0].index) = (1, 25);
+    let backup = put_backup(&store, &keys("0a"), backup).await;
     // The second shard was removed before the backup, or came after it.
     for (shard, last) in [(1, 20), (1, 30), (2, 20), (2, 30)] {
         let (first, from_ms, until_ms) = (last - 9, last - 9, last);
@@ -262,7 +273,7 @@ async fn the_log_before_a_backup_goes_on_request() {
         let name = format!("{}/{}", archive::folder(CLUSTER, shard), piece.name());
         store.put(&name, vec![0; last as usize]).await.unwrap();
     }
-    assert_eq!(retention::prune_log_before(&store, &backup).await.unwrap(), 20 + 20);
+    assert_eq!(retention::prune_log_before(&store, &keys("0a"), &backup).await.unwrap(), 20 + 20);
 }
 
 #[test]
@@ -274,4 +285,6 @@ fn other_places_are_refused() {
 }
 
 mod bucket;
+mod configurations;
+mod pruning;
 mod requests;

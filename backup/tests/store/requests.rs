@@ -26,7 +26,7 @@ impl Mock {
         let mock = Self { endpoint, requests: Arc::default() };
         let server = mock.clone();
         tokio::spawn(async move {
-            for connection in 0.. {
+            for connection in 0..usize::MAX {
                 let stream = listener.accept().await.unwrap().0;
                 tokio::spawn(server.clone().serve(connection, BufReader::new(stream)));
             }

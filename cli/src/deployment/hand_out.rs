@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 const OF_ALL: [&str; 2] = ["secret", "internal-ca.crt"];
 const BY_ROLE: [(&str, &[&str]); 3] = [
     ("sentinel", &["dashboard/dashboard.crt", "dashboard/dashboard.key"]),
-    ("node", &["backup.key"]),
+    ("node", &["backup.key", holdfast_backup::configuration::CLIENT_CA_FILE]),
     ("proxy", &["tls/proxy.crt", "tls/proxy.key"]),
 ];
 

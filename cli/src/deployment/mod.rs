@@ -4,6 +4,7 @@
 pub(crate) mod authority;
 pub(crate) mod backup_keys;
 pub(crate) mod certificates;
+pub(crate) mod client_ca;
 pub(crate) mod configs;
 pub(crate) mod files;
 pub(crate) mod hand_out;

@@ -151,7 +151,7 @@ fn validity_s(certificate: &Certificate) -> (u64, u64) {
 }
 
 /// The host names and addresses that it is good for.
-fn names(certificate: &Certificate) -> anyhow::Result<Vec<String>> {
+pub(super) fn names(certificate: &Certificate) -> anyhow::Result<Vec<String>> {
     let extension = certificate.tbs_certificate().get_extension::<SubjectAltName>()?;
     let name = |name: GeneralName| match name {
         GeneralName::DnsName(host) => Some(host.to_string()),

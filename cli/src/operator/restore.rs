@@ -1,5 +1,8 @@
 //! `holdfast restore`: a backup, or the state of any moment, back into a cluster of any number of shards.
 
+mod access;
+mod configuration;
+
 use super::backup::create;
 use super::backup::download;
 use super::backup::source::{Source, StoreArgs};
@@ -12,10 +15,11 @@ use crate::import;
 use crate::load::{self, Existing, Target};
 use crate::output::say;
 use anyhow::{Context, anyhow, bail, ensure};
+use configuration::{Recovery, Scope};
 use holdfast_backup::manifest::Manifest;
 use holdfast_engine::rdb::{FileItem, FileKey, FileReader};
-use holdfast_proto::glob;
 use holdfast_proto::parameters::ClusterSettings;
+use holdfast_proto::{glob, v1};
 use indicatif::HumanCount;
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -27,9 +31,11 @@ use std::time::Instant;
 const CONFIRMED_BY: usize = 6;
 
 /// Load a backup, or everything as it was at some moment, into an empty cluster.
+///
+/// A new cluster also gets the users, settings and clients' CA of the one that made the backup.
 #[derive(clap::Args)]
 pub(crate) struct RestoreArgs {
-    /// Which backup [default: the newest; with --replace there is none].
+    /// Which backup [default: the newest restorable moment; of the cluster's own backups the last one; with --replace there is none].
     backup: Option<String>,
     #[command(flatten)]
     moment: MomentArgs,
@@ -46,16 +52,34 @@ pub(crate) struct RestoreArgs {
     /// beginning of the cluster's id, as `status` shows it, for a confirmation.
     #[arg(long, value_name = "CLUSTER-ID", conflicts_with = "only")]
     replace: Option<String>,
+    /// Only keys and functions: a new cluster keeps its own users, settings and certificate.
+    #[arg(long)]
+    data_only: bool,
+    /// Only users, groups, credentials, operators, settings and the clients' CA, also into a cluster that is in use. Users of the
+    /// same names get the passwords that they had then.
+    #[arg(long, conflicts_with_all = ["data_only", "only", "replace", "keep_ttl"])]
+    config_only: bool,
     #[command(flatten)]
     store: StoreArgs,
 }
 
 pub(super) async fn run(args: &RestoreArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
     confirm(args, cluster)?;
-    let source = Source::open(&args.store, cluster)?;
-    let state = State::find(&source, args.backup.as_deref(), &args.moment).await?;
+    let topology = cluster.access()?.topology().await?;
+    let (source, state) = find(args, cluster, &topology).await?;
     state.check_keys(&source).await?;
-    let spec = super::parameters::present(cluster).await?;
+    let mut recovery =
+        Recovery::prepare(args.scope(), args.is_newest(), &source, &state, cluster).await?;
+    if args.config_only {
+        recovery.restore_placement(cluster).await;
+        let report = recovery.restore(cluster).await;
+        match cluster.json {
+            true => say!("{}", serde_json::json!({ "configuration": report })),
+            false => report.print(),
+        }
+        return report.check();
+    }
+    let spec = topology.spec.context("the cluster is not founded yet")?;
     let settings = ClusterSettings::of(&spec);
     ensure!(
         settings.proto_max_bulk_len >= load::VALUE_BYTES_MAX,
@@ -93,6 +117,10 @@ pub(super) async fn run(args: &RestoreArgs, cluster: &ClusterArgs) -> anyhow::Re
         None => None,
     };
     let later_ms = if args.keep_ttl { now_ms.saturating_sub(state.at_ms) } else { 0 };
+    // Rules say where keys go, so they come first; but nothing changes in a cluster that will be refused.
+    if recovery.has_placement() && target.key_count().await? == 0 {
+        recovery.restore_placement(cluster).await;
+    }
     let filling = Filling { args, cluster, target, later_ms, scripting: settings.scripting };
     let restored = filling.run(&source, &state).await;
     // The next backup would have most keys again, so that nothing else may keep this one. `--only` leaves no mark in the cluster.
@@ -105,11 +133,22 @@ pub(super) async fn run(args: &RestoreArgs, cluster: &ClusterArgs) -> anyhow::Re
         ),
         None => source.unmark(mark).await,
     }
+    if let Some(backup) =
+        state.backup().filter(|_| restored.is_err() && args.is_newest() && !state.is_backup())
+    {
+        eprintln!(
+            "holdfast: if the archived log is at fault, `holdfast restore {}` does without it",
+            backup.id
+        );
+    }
     let (Loaded { keys, refusals }, seconds) = (restored?, begun.elapsed().as_secs_f64());
+    // Last: limits among the settings could stop the load, and applications are not to get in before their keys.
+    let report = recovery.restore(cluster).await;
     if cluster.json {
         let id = state.backup().map(|backup| &backup.id);
         let value = serde_json::json!({
             "id": id, "at_ms": state.at_ms, "keys": keys, "seconds": seconds,
+            "configuration": report,
         });
         say!("{value}");
     } else if args.keeps_existing() {
@@ -117,15 +156,49 @@ pub(super) async fn run(args: &RestoreArgs, cluster: &ClusterArgs) -> anyhow::Re
     } else {
         say!("restored {} keys in {seconds:.1} s", HumanCount(keys));
     }
+    if !cluster.json {
+        report.print();
+    }
     ensure!(
         refusals.is_empty(),
         "all keys are restored, but not these functions: {}",
         refusals.join("; ")
     );
-    Ok(())
+    report.check()
+}
+
+/// What is to be restored, and where it is.
+async fn find(
+    args: &RestoreArgs,
+    cluster: &ClusterArgs,
+    topology: &v1::Topology,
+) -> anyhow::Result<(Source, State)> {
+    let (mut source, backup) = (Source::open(&args.store, cluster)?, args.backup.as_deref());
+    if !args.moment.is_given() {
+        source = source.for_successor(&args.store, &cluster.file()?.cluster_id, backup).await?;
+    }
+    let state = match args.is_newest() {
+        true => State::newest(&source, &args.moment, topology).await?,
+        false => State::find(&source, backup, &args.moment).await?,
+    };
+    Ok((source, state))
 }
 
 impl RestoreArgs {
+    fn is_newest(&self) -> bool {
+        self.backup.is_none() && !self.moment.is_given()
+    }
+
+    fn scope(&self) -> Scope {
+        if self.config_only {
+            Scope::Always
+        } else if self.data_only || self.only.is_some() || self.replace.is_some() {
+            Scope::Never
+        } else {
+            Scope::IfNew
+        }
+    }
+
     fn keeps_existing(&self) -> bool {
         self.only.is_some() && !self.overwrite
     }

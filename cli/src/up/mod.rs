@@ -201,6 +201,7 @@ pub(crate) fn run(args: &UpArgs) -> anyhow::Result<()> {
     private::restrict(&data_dir.join(layout::BACKUPS));
     renew_certificates(&data_dir, false);
     let files = configs::write(&data_dir.join("conf"), &deployment)?;
+    crate::deployment::client_ca::export(&tls, &deployment.config_dir);
     write_cluster_file(&args, &layout, &deployment)?;
     let sockets = (!args.tcp_only).then(|| make_socket_folder(&data_dir)).transpose()?;
 

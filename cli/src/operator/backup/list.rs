@@ -77,6 +77,9 @@ pub(super) fn show(manifest: &Manifest, cluster: &ClusterArgs) -> anyhow::Result
     say!("begun      {} UTC", date_and_time(manifest.begun_ms));
     say!("ended      {} UTC", date_and_time(manifest.ended_ms));
     say!("keys       {}", HumanCount(manifest.keys()));
+    let held =
+        if manifest.has_configuration { "held" } else { "not held: an earlier release made it" };
+    say!("config     users and settings are {held}");
     let (data, stored) = (HumanBytes(manifest.bytes()), HumanBytes(manifest.stored_bytes()));
     say!("size       {data}, {stored} in the store\n");
     let mut rows = table(["shard", "state at (UTC)", "keys", "stored", "key", "object"]);

@@ -56,6 +56,11 @@ impl Past {
         Ok(Self { cluster_id: cluster_id.clone(), bases: bases(&backups, &logs), logs })
     }
 
+    /// Of the log of shard 1, which every new cluster has; empty: not known.
+    pub(super) fn founding(&self) -> String {
+        self.logs.get(&1).map(|log| log.founding.clone()).unwrap_or_default()
+    }
+
     pub(crate) fn spans(&self) -> Vec<Span> {
         spans(&self.bases)
     }
@@ -91,7 +96,7 @@ impl Past {
         }
     }
 
-    fn tell_of_losses_before(&self, at_ms: u64, zone: &ZoneArgs) {
+    pub(super) fn tell_of_losses_before(&self, at_ms: u64, zone: &ZoneArgs) {
         for (shard, log) in &self.logs {
             if let Some(until_ms) = log.lost_until_ms().filter(|ms| *ms < at_ms) {
                 let until = zone.show(until_ms);

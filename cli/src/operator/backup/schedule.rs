@@ -5,7 +5,8 @@ use super::source::Source;
 use crate::cluster::{ClusterAccess, ClusterArgs};
 use crate::operator::parameters::present;
 use crate::output::say;
-use anyhow::Context;
+use anyhow::{Context, ensure};
+use holdfast_backup::KeyRing;
 use holdfast_backup::retention::{self, Keep};
 use holdfast_proto::parameters::ClusterSettings;
 use holdfast_proto::v1::BackupStatus;
@@ -70,13 +71,20 @@ pub(super) async fn prune(
     };
     let cluster_id = cluster.file()?.cluster_id;
     let now_ms = cluster.access()?.client().time_ms(now_ms()).await?;
+    let damage = cluster.access()?.status().await?.backups.unwrap_or_default().damage;
+    ensure!(
+        damage.is_empty(),
+        "the last drill found damage, so an old backup may be the last good one; `holdfast backup delete` removes single ones: {damage}"
+    );
+    let keys = KeyRing::load(&source.key_file)?;
     let of_log = match log_before {
         Some(_) => {
-            retention::prune_log_before(&source.store, &source.find(log_before).await?).await?
+            retention::prune_log_before(&source.store, &keys, &source.find(log_before).await?)
+                .await?
         }
         None => 0,
     };
-    let removed = retention::prune(&source.store, &cluster_id, &keep, now_ms).await?;
+    let removed = retention::prune(&source.store, &keys, &cluster_id, &keep, now_ms).await?;
     let (names, bytes) = (removed.backups, removed.bytes + of_log);
     if cluster.json {
         say!("{}", serde_json::json!({ "removed": names, "freed_bytes": bytes }));

@@ -67,6 +67,36 @@ impl Source {
         Ok(Self { store: Store::open(&config)?, key_file: config.key_file, cluster_id })
     }
 
+    /// For a restore into the cluster `own` that names no cluster: one that has not made the backup that is meant takes the place
+    /// of a lost one, with which it shares the store.
+    pub(crate) async fn for_successor(
+        mut self,
+        args: &StoreArgs,
+        own: &str,
+        backup: Option<&str>,
+    ) -> anyhow::Result<Self> {
+        if args.of.is_some() {
+            return Ok(self);
+        }
+        let is_meant = |it: &Manifest| backup.is_none_or(|name| name == it.id);
+        if self.store.manifests(own).await?.iter().any(is_meant) {
+            return Ok(self);
+        }
+        let mut others = self.store.clusters().await?;
+        others.retain(|cluster| cluster != own);
+        match (&others[..], backup) {
+            ([], _) => {}
+            (_, Some(_)) => self.cluster_id = None,
+            ([only], None) => self.cluster_id = Some(only.clone()),
+            (_, None) => bail!(
+                "{} has several other clusters; name one with --of: {}",
+                self.store.url(),
+                others.join(", ")
+            ),
+        }
+        Ok(self)
+    }
+
     /// For a thread that may block.
     pub(super) fn vault(&self) -> anyhow::Result<Vault> {
         Ok(Vault {

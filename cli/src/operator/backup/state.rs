@@ -2,17 +2,19 @@
 //! on a backup is applied to it.
 
 use super::mistake::{EntryName, Mistake};
-use super::past::Past;
+use super::past::{Past, now_ms};
 use super::source::Source;
 use super::time::ZoneArgs;
 use crate::progress;
 use anyhow::{Context, ensure};
-use holdfast_backup::Manifest;
 use holdfast_backup::archive::window::base_for;
 use holdfast_backup::archive::{Base, Part};
+use holdfast_backup::manifest::{are_foreign, founding_in};
 use holdfast_backup::rebuild::ShardArchive;
+use holdfast_backup::{BackupError, KeyRing, Manifest, configuration};
 use holdfast_engine::rdb::{FileItem, FileReader};
 use holdfast_engine::replay::Record;
+use holdfast_proto::v1;
 use indicatif::{HumanBytes, HumanCount, HumanDuration};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -90,6 +92,8 @@ pub(crate) struct State {
     /// Unix time in ms.
     pub(crate) at_ms: u64,
     cluster_id: String,
+    /// As manifests name it; empty: not known.
+    founding: String,
     backup: Option<Manifest>,
     /// How the log goes on.
     log: Option<(Base, End)>,
@@ -116,7 +120,7 @@ impl State {
         };
         let at_ms = end.at_ms();
         let (past, base) = Past::leading_to(source, at_ms, &args.zone).await?;
-        let cluster_id = past.cluster_id.clone();
+        let (cluster_id, founding) = (past.cluster_id.clone(), past.founding());
         let (base, end) = match end {
             End::At(_) | End::AtAgain(..) => {
                 let again = base.second_coming(at_ms);
@@ -142,14 +146,82 @@ impl State {
             End::Before(_) => "just before ",
         };
         let name = format!("{before}{}", args.zone.show(at_ms));
+        Ok(Self::of_moment(name, cluster_id, founding, base, end))
+    }
+
+    /// The newest moment that can be restored into the cluster `target`. If the store is that cluster's own, its newest moment is
+    /// what it has now, so the last backup is meant.
+    pub(crate) async fn newest(
+        source: &Source,
+        args: &MomentArgs,
+        target: &v1::Topology,
+    ) -> anyhow::Result<Self> {
+        let is_finished = |it: &Result<_, _>| !matches!(it, Err(BackupError::Missing(_)));
+        let backup = match source.all().await?.iter().any(|(_, _, it)| is_finished(it)) {
+            true => Some(source.find(None).await?),
+            false => None,
+        };
+        let last = backup.clone().map(Self::of_backup);
+        if let Some(last) = last.clone().filter(|last| last.is_of(target)) {
+            eprintln!(
+                "holdfast: this is the last backup of this very cluster, without later writes. To undo a mistake, find it with \
+                 `holdfast backup log`, and give it to `--before`"
+            );
+            return Ok(last);
+        }
+        let past = Past::of(source).await?;
+        let leads_on =
+            |base: &&Base| base.backup == backup && base.span.until_ms > base.span.from_ms;
+        let none = || format!("there is no finished backup in {}", source.store.url());
+        let Some(base) = past.bases.iter().find(leads_on) else { return last.with_context(none) };
+        let at_ms = base.span.until_ms;
+        let end = End::AtAgain(at_ms, base.second_coming(at_ms));
+        let (name, cluster_id) = (args.zone.show(at_ms), past.cluster_id.clone());
+        let newest = Self::of_moment(name, cluster_id, past.founding(), base.clone(), end);
+        ensure!(!newest.is_of(target), "{}; `holdfast backup log` names moments for --at", none());
+        past.tell_of_losses_before(at_ms, &args.zone);
+        Ok(newest)
+    }
+
+    fn of_moment(name: String, cluster_id: String, of_log: String, base: Base, end: End) -> Self {
         let backup = base.backup.clone();
-        Ok(Self { name, at_ms, cluster_id, backup, log: Some((base, end)) })
+        let founding = backup.as_ref().map_or(of_log, first_founding);
+        Self { name, at_ms: end.at_ms(), cluster_id, founding, backup, log: Some((base, end)) }
     }
 
     pub(super) fn of_backup(manifest: Manifest) -> Self {
         let (name, at_ms) = (format!("backup {}", manifest.id), manifest.begun_ms);
-        let cluster_id = manifest.cluster_id.clone();
-        Self { name, at_ms, cluster_id, backup: Some(manifest), log: None }
+        let (cluster_id, founding) = (manifest.cluster_id.clone(), first_founding(&manifest));
+        Self { name, at_ms, cluster_id, founding, backup: Some(manifest), log: None }
+    }
+
+    /// Whether it is a state of this running cluster, and not of one that had the same id before it.
+    pub(crate) fn is_of(&self, cluster: &v1::Topology) -> bool {
+        self.cluster_id == hex::encode(&cluster.cluster_id)
+            && !are_foreign(&self.founding, &founding_in(cluster))
+    }
+
+    /// Users and settings as they were then, or the `newest` that were archived after it. `None`: the release that made it stored none.
+    pub(crate) async fn configuration(
+        &self,
+        source: &Source,
+        newest: bool,
+    ) -> anyhow::Result<Option<v1::Configuration>> {
+        let (store, keys) = (&source.store, KeyRing::load(&source.key_file)?);
+        let stored = match &self.backup {
+            Some(backup) => configuration::of_backup(store, &keys, backup).await?,
+            None => None,
+        };
+        if self.is_backup() && !newest {
+            return Ok(stored);
+        }
+        let founding = stored.as_ref().map_or(&self.founding, |stored| &stored.founding);
+        // One that is dated in the future is from clocks that were wrong, and must not hide later changes.
+        let until_ms = if newest { now_ms().max(self.at_ms) + 60_000 } else { self.at_ms };
+        let changed =
+            configuration::last_archived(store, &keys, &self.cluster_id, founding, until_ms)
+                .await?;
+        Ok(changed.into_iter().chain(stored).max_by_key(|it| it.time_ms))
     }
 
     /// Of what this is a state, and of when.
@@ -261,6 +333,10 @@ impl State {
         }
         Ok(keys)
     }
+}
+
+fn first_founding(backup: &Manifest) -> String {
+    backup.shards.first().map(|part| part.founding.clone()).unwrap_or_default()
 }
 
 /// How many entries are applied, about.
