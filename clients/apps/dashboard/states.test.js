@@ -121,7 +121,7 @@ test('long errors, long keys and moving slots fit a phone, upright or on its sid
   const transfers = [{ first: 10922, last: 13948, from: 3, to: 2 }];
   const error = `create /var/backups/${'0a'.repeat(40)}: Not a directory`;
   await amend('status', (status) => ({ ...status, resharding: { purpose: 'remove shard 3', slots: 3027, slots_moved: 0, trouble: error, transfers } }));
-  await amend('backups', (backups) => backups.map((backup) => ({ ...backup, error })));
+  await amend('backups', (backups) => backups.map((backup) => ({ ...backup, state: 'failed', error })));
   const excess = [];
   for (const [path, loaded] of [['slots', 'Still to move'], ['backups', error]]) {
     await go(path);
