@@ -487,11 +487,11 @@ fn worker_ids_are_never_given_twice() {
     assert_eq!(workers(&mut state, 1), [65]);
     assert_eq!(workers(&mut state, 2), [66, 67]);
     apply(&mut state, retire(2)).unwrap();
-    assert_eq!(retired(&state), [(65, 65)]);
+    assert_eq!(retired(&state), [(1, 62), (65, 65)]);
     apply(&mut state, retire(1)).unwrap();
-    assert_eq!(retired(&state), [(63, 65)]);
+    assert_eq!(retired(&state), [(1, 65)]);
     apply(&mut state, retire(3)).unwrap();
-    assert_eq!(retired(&state), [(63, 67)]);
+    assert_eq!(retired(&state), [(1, 67)]);
     assert_eq!(workers(&mut state, 1), [68]);
     assert_matches!(apply(&mut state, proxy(0)), Err(Rejection::Invalid(_)));
 }
@@ -529,11 +529,11 @@ fn a_proxy_that_needs_another_worker_id_stays_the_same_proxy() {
     assert_eq!(apply(&mut state, renew(2, &[], 1)), registered(2, &[67]));
     let topology = state.topology().unwrap();
     assert_eq!((topology.proxies.len(), &topology.proxies[1].workers[..]), (2, &[67][..]));
-    assert_eq!(retired(&state), [(65, 66)]);
+    assert_eq!(retired(&state), [(1, 62), (65, 66)]);
     // Once retired, what it kept is not given back to it.
     apply(&mut state, retire(1)).unwrap();
     assert_eq!(apply(&mut state, renew(1, &[63, 64], 0)), registered(3, &[]));
-    assert_eq!(retired(&state), [(63, 66)]);
+    assert_eq!(retired(&state), [(1, 66)]);
 }
 
 #[test]
