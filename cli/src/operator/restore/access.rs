@@ -50,7 +50,7 @@ pub(super) async fn restore(
     let groups = stored.groups.iter().map(|group| {
         let (name, rules, add) =
             (group.name.clone(), Some(group.rules.clone()), group.users.clone());
-        (&group.name, Step::ChangeGroup(GroupChange { name, rules, add, remove: Vec::new() }))
+        (&group.name, Step::ChangeGroup(GroupChange { name, rules, add, ..Default::default() }))
     });
     apply("group", groups.collect()).await;
     let credentials =
