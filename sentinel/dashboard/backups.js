@@ -37,7 +37,7 @@ function describe(plan) {
   if (!plan.has_store) return html`<p class="notice warn">No backups are made: no node’s configuration names a store (<code>[backup]</code>).</p>`;
   return html`
     <p>${plan.schedule
-      ? html`Daily at ${plan.schedule}. Next run: <${Time} ms=${plan.next_ms} />.`
+      ? html`Daily at ${plan.schedule}. Next run: <${Time} ms=${plan.next_ms} />, your local time.`
       : html`<${Badge} kind="warn">off<//> No backups are scheduled.`}</p>
     <p class="quiet">
       Scheduled backups are kept for ${plan.keep_days} days; the first of a week for ${plan.keep_weeks} weeks, the first of a month for ${plan.keep_months} months.

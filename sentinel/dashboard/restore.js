@@ -62,7 +62,10 @@ function restoreTime(cluster, firstMs) {
 }
 
 /** @param {Logged} found */
-const describe = (found) => `${localTime(found.time_ms)}: ${found.command} in database ${found.database}${found.user ? ` by ${found.user}` : ''}`;
+function describe({ time_ms: ms, command, database, user }) {
+  const where = command.startsWith('FLUSHALL') ? '' : ` in database ${database}`;
+  return `${localTime(ms)}: ${command}${where}${user ? ` by ${user}` : ''}`;
+}
 
 /** @param {Cluster} cluster */
 const undo = (cluster) => ask({

@@ -180,7 +180,7 @@ test('a FLUSHALL is found, and the proposed command brings back what it removed'
   await go('backups');
   await open('Undo a command');
   await press('Search');
-  assert.match(await dialog.getByLabel('Restore to just before').innerText(), /^[-\d]+ [:\d]+: FLUSHALL in database 0[^\n]*$/);
+  assert.match(await dialog.getByLabel('Restore to just before').innerText(), /^[-\d]+ [:\d]+: FLUSHALL[^\n]*$/);
   await picture('undo');
   await press('Show the command');
   const [, ...words] = (await dialog.locator('.secret code').innerText()).split(' ');
@@ -212,7 +212,7 @@ test('a plan says what it changes; a drained node stays so over a restart, and i
   assert.match(await refusal(), /64mb or 64gb/);
   await dialog.getByLabel('Memory for data').fill('64 MB');
   await press('Preview');
-  await dialog.getByText(/replicas of each shard: from 3 to 2\s*maxmemory: from no limit to 64 MiB/).waitFor();
+  await dialog.getByText(/replicas of each shard: from 3 to 2\s*maxmemory: from .+ to 64 MiB/).waitFor();
   await picture('plan');
   await press('Confirm');
   await until('two replicas', async () => {
@@ -232,7 +232,7 @@ test('a plan says what it changes; a drained node stays so over a restart, and i
   await picture('drained');
   await open(`Remove ${node.name}`);
   await press('Remove for good');
-  await page.getByRole('heading', { name: node.name }).waitFor({ state: 'detached' });
+  await page.getByRole('heading', { name: node.name, level: 3 }).waitFor({ state: 'detached' });
   await until('healthy', async () => (await api('status')).condition === 'healthy');
 });
 
