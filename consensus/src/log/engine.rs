@@ -22,7 +22,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, Once, PoisonError};
 
 use holdfast_proto::ids::{LogIndex, RaftId, ShardId, Term};
-use holdfast_proto::v1;
 use prost::Message as _;
 use raft_engine::{Command, Config, LogBatch, MessageExt, ReadableSize, RecoveryMode};
 

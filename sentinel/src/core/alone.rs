@@ -365,7 +365,7 @@ mod tests {
         assert_eq!(next(&mut alone, 1000, &mut view), []);
         assert_eq!(next(&mut alone, 5999, &mut view), []);
         let decided = GoOnAlone { shard: SHARD, expected_epoch: 1, raft_id: 12, data_lost: false };
-        assert_eq!(next(&mut alone, 6000, &mut view), [Step::Record(decided.clone())]);
+        assert_eq!(next(&mut alone, 6000, &mut view), [Step::Record(decided)]);
 
         let recovery = v1::ShardRecovery { left_out: vec![11], ..Default::default() };
         topology_mut(&mut view).shards[0].recovery = Some(recovery);

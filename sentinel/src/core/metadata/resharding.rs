@@ -5,7 +5,7 @@ use holdfast_proto::migration::{SlotSet, slots};
 use holdfast_proto::v1;
 use holdfast_proto::v1::MovePhase;
 
-use super::command::{Command, PlacedShard};
+use super::command::Command;
 use super::shards::{check_placed, founders};
 use super::state::{Applied, Metadata, Outcome, Rejection};
 
