@@ -184,7 +184,7 @@ test('users, credentials and operators are made and deleted', async () => {
 
   await noDialog(page);
   await page.getByRole('button', { name: 'New operator' }).click();
-  await dialog.getByLabel('Name').fill('guest');
+  await dialog.getByRole('textbox', { name: 'Name' }).fill('guest');
   await dialog.getByRole('button', { name: 'Create' }).click();
   await dialog.getByText(`${DASHBOARD}/#`).waitFor();
   await dialog.getByRole('button', { name: 'Done' }).click();
