@@ -187,7 +187,11 @@ test('a crash on a quiet cluster is one event, and its failover ends with the el
   await page.locator('.failover').first().waitFor();
   await picture('events');
   assert.deepEqual((await events('node-down')).map(({ text }) => text.split(':')[0]), [`${processOf(node)} is down`]);
-  assert.equal(await page.locator('.failover li.first-reply').count(), 0);
+  // A busy machine has other failovers in its history, with requests that did wait.
+  const { failover } = (await events('failover')).find(({ shard }) => shard === shards[0].id);
+  assert.deepEqual([failover.requests_held, failover.first_reply_ms], [0, 0]);
+  const drawn = page.locator('tr', { hasText: `Shard ${shards[0].id}:` }).filter({ hasText: `(term ${failover.term})` });
+  assert.match(await drawn.locator('.failover li').last().innerText(), /^elected/);
 });
 
 test('with its sentinel frozen the page says so, offers the others, and does not pretend to sign out', async () => {
