@@ -56,8 +56,10 @@ impl Holds {
         holds
     }
 
+    /// A restore that ends takes its mark away. One that stays means a cluster that is only partly filled, whose
+    /// backups are no substitute for this one.
     fn hold(&self, now_ms: u64) -> bool {
-        self.pinned || self.is_read(now_ms)
+        self.pinned || self.read_ms.is_some_and(|ms| now_ms < ms.saturating_add(BEFORE_LOSS_MS))
     }
 
     fn is_read(&self, now_ms: u64) -> bool {
@@ -568,8 +570,8 @@ mod tests {
     }
 
     #[test]
-    fn a_mark_holds_a_backup_and_that_of_a_restore_for_a_day() {
-        let holds = |names: &[&str]| Holds::of(names.iter().copied()).hold(2 * DAY_MS);
+    fn a_mark_holds_a_backup_and_that_of_an_unfinished_restore_for_two_weeks() {
+        let holds = |names: &[&str]| Holds::of(names.iter().copied()).hold(15 * DAY_MS);
         assert!(!holds(&["manifest.json", "read-at-77"]));
         assert!(holds(&["manifest.json", "pinned"]));
         assert!(holds(&["read-at-77", &format!("read-at-{}", DAY_MS + 1)]));

@@ -699,7 +699,7 @@ async fn what_one_shard_has_no_room_for_replaces_nothing_and_a_full_cluster_is_r
     let [small, large, id] =
         [&small["id"], &large["id"], &status["cluster_id"]].map(|it| it.as_str().unwrap());
     let error = refused(&cluster.folder, &["restore", "--replace", id, large]).await;
-    assert!(error.contains("would get") && error.contains("not pruned for a day"), "{error}");
+    assert!(error.contains("would get") && error.contains("not pruned for 14 days"), "{error}");
     let objects = std::fs::read_dir(cluster.folder.join(format!("backups/{id}/full/{large}")));
     assert!(
         objects.unwrap().any(|it| it
@@ -710,7 +710,7 @@ async fn what_one_shard_has_no_room_for_replaces_nothing_and_a_full_cluster_is_r
     );
     assert_eq!(texts(&call(&mut client, &["DBSIZE"]).await), ["62"]);
     let error = refused(&cluster.folder, &["restore", "--only", "*", "--overwrite", large]).await;
-    assert!(error.contains("not pruned for a day"), "{error}");
+    assert!(error.contains("not pruned for 14 days"), "{error}");
     json(&cluster.folder, &["restore", "--replace", id, small]).await;
     assert_eq!(texts(&call(&mut client, &["DBSIZE"]).await), ["1"]);
 }

@@ -129,7 +129,7 @@ pub(super) async fn run(args: &RestoreArgs, cluster: &ClusterArgs) -> anyhow::Re
         && (args.only.is_some() || fill::may_be_unfinished(&filling.target).await);
     match state.backup().filter(|_| is_still_needed) {
         Some(Manifest { id, .. }) => eprintln!(
-            "holdfast: backup {id} is not pruned for a day; `holdfast backup pin {id}` keeps it for longer"
+            "holdfast: backup {id} is not pruned for 14 days; `holdfast backup pin {id}` keeps it for longer"
         ),
         None => source.unmark(mark).await,
     }

@@ -201,7 +201,7 @@ impl Source {
     /// The backup that was so marked is read.
     pub(crate) async fn unmark(&self, mark: Option<String>) {
         if let Some(name) = mark {
-            // It ends by itself after a day.
+            // It ends by itself after 14 days.
             let _ = self.store.delete(&name).await;
         }
     }
