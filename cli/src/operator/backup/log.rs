@@ -7,6 +7,7 @@ use crate::cluster::ClusterArgs;
 use crate::operator::table;
 use crate::output::say;
 use holdfast_backup::search::{Found, Wanted};
+use holdfast_proto::ids::WorkerId;
 use holdfast_proto::v1::Topology;
 use std::time::Duration;
 
@@ -110,6 +111,22 @@ async fn topology(cluster: &ClusterArgs) -> Option<Topology> {
 /// Where clients of that proxy connected.
 fn proxy_of(topology: Option<&Topology>, worker: u64) -> String {
     let proxies = topology.map(|topology| topology.proxies.as_slice()).unwrap_or_default();
-    let proxy = proxies.iter().find(|proxy| proxy.workers.contains(&worker));
+    let number = WorkerId(worker).number().0;
+    let proxy = proxies.iter().find(|proxy| proxy.workers.contains(&number));
     proxy.map_or_else(|| "a former proxy".to_owned(), |proxy| proxy.client_addr.clone())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holdfast_proto::v1::ProxyInfo;
+
+    #[test]
+    fn a_worker_is_found_whatever_its_nonce() {
+        let proxy =
+            ProxyInfo { client_addr: "cache:6379".into(), workers: vec![7], ..Default::default() };
+        let topology = Topology { proxies: vec![proxy], ..Default::default() };
+        assert_eq!(proxy_of(Some(&topology), WorkerId(7).with_nonce(99).0), "cache:6379");
+        assert_eq!(proxy_of(Some(&topology), 8), "a former proxy");
+    }
 }
