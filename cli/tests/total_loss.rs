@@ -59,7 +59,12 @@ async fn applications_connect_as_before_and_find_their_last_writes() {
     let new = Cluster::start(&folder, &ClusterOptions { shards: 2, ..shape }).await.unwrap();
     assert!(Connection::open(&uri, Some(&tls)).await.is_err());
 
-    let restored = json(&folder, &["restore"]).await;
+    // The store does not tell a lost cluster from one that was deleted on purpose.
+    let unnamed = crate::clusters::run(&folder, &["restore", "--only", "*"]).await;
+    let error = String::from_utf8_lossy(&unnamed.stderr);
+    assert!(!unnamed.status.success() && error.contains(&format!("--of: {id}")), "{error}");
+
+    let restored = json(&folder, &["restore", "--of", &id]).await;
     assert_eq!(restored["keys"], 3, "{restored}");
     let said = restored["configuration"]["restored"].to_string();
     assert!(said.contains("clients' CA") && said.contains("co-location"), "{restored}");

@@ -67,8 +67,8 @@ impl Source {
         Ok(Self { store: Store::open(&config)?, key_file: config.key_file, cluster_id })
     }
 
-    /// For a restore into the cluster `own` that names no cluster: one that has not made the backup that is meant takes the place
-    /// of a lost one, with which it shares the store.
+    /// For a restore into the cluster `own` that names no cluster. Another one's backup is taken only if the operator has named
+    /// that backup or its store: the cluster's own store may also have those of clusters that were deleted on purpose.
     pub(crate) async fn for_successor(
         mut self,
         args: &StoreArgs,
@@ -87,9 +87,12 @@ impl Source {
         match (&others[..], backup) {
             ([], _) => {}
             (_, Some(_)) => self.cluster_id = None,
-            ([only], None) => self.cluster_id = Some(only.clone()),
+            ([only], None) if args.from.is_some() => {
+                eprintln!("holdfast: taking the backups of cluster {only}");
+                self.cluster_id = Some(only.clone());
+            }
             (_, None) => bail!(
-                "{} has several other clusters; name one with --of: {}",
+                "this cluster has no backup in {}; to restore another cluster's, name it with --of: {}",
                 self.store.url(),
                 others.join(", ")
             ),
