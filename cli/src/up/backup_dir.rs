@@ -71,6 +71,30 @@ pub(super) fn link(
     Ok(())
 }
 
+/// Removes the links that a copied data directory shares with its original, and keeps the key. Both have one cluster id, so
+/// the copy's backups would otherwise displace the original's.
+pub(super) fn detach(data_dir: &Path, original: &Path) -> anyhow::Result<()> {
+    let shared = |name: &str| {
+        let own = data_dir.join(name);
+        let target = own.canonicalize().ok().filter(|_| own.is_symlink())?;
+        (original.join(name).canonicalize().ok()? == target).then_some((own, target))
+    };
+    if let Some((key, target)) = shared(BACKUP_KEY) {
+        let keys = fs::read(target)?;
+        fs::remove_file(&key)?;
+        files::write_secret(&key, &keys)?;
+    }
+    if let Some((store, target)) = shared(BACKUPS) {
+        fs::remove_file(store)?;
+        show(format_args!(
+            "holdfast: this is a copy of {}, whose backups stay in {}; the copy gets a store of its own\n",
+            original.display(),
+            target.display()
+        ));
+    }
+    Ok(())
+}
+
 fn link_key(key: &Path, target: &Path, was_used: bool) -> anyhow::Result<()> {
     if key.exists() {
         backup_keys::merge(key, target)?;
@@ -140,6 +164,24 @@ mod tests {
         assert_eq!(fs::read_to_string(data.join(BACKUP_KEY)).unwrap(), "own\nearlier\n");
         assert_eq!(other_clusters(&data, "0b")[0].1, "0a");
         assert_eq!(other_clusters(&data, "0a").len(), 0);
+    }
+
+    #[test]
+    fn a_copied_data_directory_gets_a_store_of_its_own() {
+        let root = tempfile::tempdir().unwrap();
+        let [original, copy, first, second] =
+            ["original", "copy", "first", "second"].map(|name| root.path().join(name));
+        fs::create_dir(&original).unwrap();
+        link(&original, Some(&first), true).unwrap();
+        fs::create_dir(&copy).unwrap();
+        for name in [BACKUPS, BACKUP_KEY] {
+            symlink(first.join(name), copy.join(name)).unwrap();
+        }
+        detach(&copy, &original).unwrap();
+        link(&copy, Some(&second), true).unwrap();
+        assert_eq!(fs::read_link(copy.join(BACKUPS)).unwrap(), second.join(BACKUPS));
+        let [own, former] = [second, first].map(|dir| fs::read(dir.join(BACKUP_KEY)).unwrap());
+        assert_eq!(own, former);
     }
 
     #[test]

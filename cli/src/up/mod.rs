@@ -159,7 +159,8 @@ pub(crate) fn run(args: &UpArgs) -> anyhow::Result<()> {
     let persistence = args.persistence.clone().filter(|mode| !mode.is_empty());
     let args = UpArgs { data_dir: data_dir.clone(), password, persistence, ..args.clone() };
     let _lock = lock(&data_dir, Duration::from_secs(15))?;
-    if let Some(original) = running_original(&data_dir) {
+    let original = original_of(&data_dir);
+    if let Some(original) = original.as_ref().filter(|original| is_running(original)) {
         bail!(
             "{} is a copy of {}, which runs: its sentinels and proxies would use that one's nodes. Stop that one, or \
              restore a backup into a new cluster",
@@ -194,6 +195,10 @@ pub(crate) fn run(args: &UpArgs) -> anyhow::Result<()> {
     let logs = data_dir.join("logs");
     for dir in [&logs, &data_dir.join("conf")] {
         private::create_dir(dir).with_context(|| format!("create {}", dir.display()))?;
+    }
+    if let Some(original) = &original {
+        backup_dir::detach(&data_dir, original)
+            .context("part this copy from the original's backups")?;
     }
     if !args.no_backups {
         prepare_backups(&args, &layout)?;
@@ -427,16 +432,15 @@ fn is_running(data_dir: &Path) -> bool {
     File::open(data_dir.join("lock")).is_ok_and(is_held) || folder_in_use(data_dir).is_some()
 }
 
-/// The folder that this one was copied from, if the same cluster runs there. The last start's configuration names it.
-fn running_original(data_dir: &Path) -> Option<PathBuf> {
+/// The data directory that this one was copied from, if it still has the same cluster. The last start's configuration names it.
+fn original_of(data_dir: &Path) -> Option<PathBuf> {
     let configured = |folder: &Path, key: &str| {
         let text = std::fs::read_to_string(folder.join("conf/sentinel-1.toml")).ok()?;
         Some(text.parse::<toml::Table>().ok()?.get(key)?.as_str()?.to_owned())
     };
     let original = Path::new(&configured(data_dir, "data-dir")?).parent()?.canonicalize().ok()?;
     (original != data_dir
-        && configured(&original, "cluster-id") == configured(data_dir, "cluster-id")
-        && is_running(&original))
+        && configured(&original, "cluster-id") == configured(data_dir, "cluster-id"))
     .then_some(original)
 }
 
@@ -490,9 +494,10 @@ mod tests {
             root.join(name)
         });
         std::fs::write(original.join("lock"), "").unwrap();
-        assert_eq!(running_original(&copy), None);
+        assert!(!is_running(&original));
         let _runs = lock(&original, Duration::ZERO).unwrap();
-        assert_eq!(running_original(&copy), Some(original.clone()));
-        assert_eq!([running_original(&original), running_original(&other)], [None, None]);
+        assert!(is_running(&original));
+        assert_eq!(original_of(&copy), Some(original.clone()));
+        assert_eq!([original_of(&original), original_of(&other)], [None, None]);
     }
 }
