@@ -27,7 +27,9 @@ pub(super) async fn restore(
     let plan = Plan::new(stored, &before, &own.credentials, now_ms)?;
 
     // The URI that `holdfast connection` prints is made of this one.
-    access.set_settings([(REQUIREPASS.to_owned(), stored.password.clone())]).await?;
+    if plan.has_uri_password {
+        access.set_settings([(REQUIREPASS.to_owned(), stored.password.clone())]).await?;
+    }
     let present = present(cluster).await?.users;
     let change = |(name, rules): &(String, String)| UserChange {
         name: name.clone(),
@@ -87,6 +89,8 @@ struct Plan {
     credentials: Vec<Credential>,
     /// Keeps the password that the user `default` has now.
     own_password: Option<Credential>,
+    /// Whether `default` still accepted the password of the former URI: ACL SETUSER may have revoked it.
+    has_uri_password: bool,
 }
 
 impl Plan {
@@ -126,7 +130,8 @@ impl Plan {
             }
             users.push((name.clone(), user.describe()));
         }
-        Ok(Self { users, credentials, own_password })
+        let has_uri_password = parse(&then.users[DEFAULT])?.accepts(stored.password.as_bytes());
+        Ok(Self { users, credentials, own_password, has_uri_password })
     }
 }
 
@@ -145,6 +150,16 @@ mod tests {
     fn credential(password: &str, expires_ms: u64) -> Credential {
         let (name, password_sha256) = (password.to_owned(), acl::hash(password.as_bytes()));
         Credential { name, user: "app".to_owned(), password_sha256, expires_ms, created_ms: 0 }
+    }
+
+    #[test]
+    fn a_revoked_password_is_not_set_again() {
+        let mut stored = Configuration { password: "leaked".to_owned(), ..Default::default() };
+        let plan =
+            |stored: &Configuration| Plan::new(stored, &ClusterSpec::default(), &[], 0).unwrap();
+        assert!(plan(&stored).has_uri_password);
+        stored.users.insert(DEFAULT.to_owned(), User::with_password("new").describe());
+        assert!(!plan(&stored).has_uri_password);
     }
 
     #[test]

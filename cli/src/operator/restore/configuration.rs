@@ -118,11 +118,10 @@ impl Recovery {
         report.at_ms = stored.as_ref().map(|stored| stored.time_ms);
         if let Some(stored) = stored.as_ref().filter(|_| !newest)
             && let Ok(Some(last)) = state.configuration(source, true).await
+            && let last_ms = last.time_ms
             && *stored != (Configuration { time_ms: stored.time_ms, ..last })
         {
-            report.not_restored.push(
-                "later changes of users or settings: `holdfast restore --config-only`, without a backup or moment, brings them".to_owned(),
-            );
+            report.not_restored.push(format!("later changes of users or settings, the last at {} UTC; `--config-only` without a backup or moment takes that state", date_and_time(last_ms)));
         }
         Ok(Self { stored, report })
     }
@@ -172,7 +171,10 @@ async fn restore_settings(
     report: &mut Report,
 ) -> anyhow::Result<()> {
     let (own, mut settings) = (present(cluster).await?.settings, BTreeMap::new());
-    for (name, value) in stored.settings.iter().collect::<BTreeMap<_, _>>() {
+    let mut wanted = BTreeMap::from_iter(stored.settings.clone());
+    // New clusters store their version; one that has none reports 7.2.
+    wanted.entry("compatibility".to_owned()).or_insert_with(|| "7.2".to_owned());
+    for (name, value) in &wanted {
         let is_same = own.get(name) == Some(value);
         if name == placement::SETTING {
             let done =
