@@ -74,3 +74,21 @@ async fn another_replica_is_offered_when_the_chosen_one_cannot_be_read() {
     .await;
     recover_with_all_keys(&cluster).await;
 }
+
+#[tokio::test]
+async fn a_replica_that_was_restarted_is_not_waited_for_to_take_a_checkpoint() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(folder.path(), &options(1, 3)).await.unwrap();
+    write_keys(&cluster).await;
+    lose_disks(&cluster, &["node-2".to_owned(), "node-3".to_owned()]);
+    let former = cluster.pid("node-1");
+    cluster.signal("node-1", rustix::process::Signal::KILL).unwrap();
+    soon("it has started again", async || {
+        cluster.pid("node-1").is_some_and(|pid| Some(pid) != former)
+    })
+    .await;
+    recoverable(&cluster, "1").await;
+    recover_with_all_keys(&cluster).await;
+    let log = std::fs::read_to_string(cluster.folder.join("logs/node-1.log")).unwrap();
+    assert!(!log.contains("no fresh checkpoint"), "{log}");
+}

@@ -28,6 +28,8 @@ pub(crate) async fn save_source(topology: &v1::Topology, handle: &ShardHandle) {
     let origin = shard.and_then(v1::ShardInfo::unread_source).and_then(|source| source.origin);
     if origin.is_none_or(|origin| origin.raft_id != shared.raft_id.0)
         || shared.standstill().is_some()
+        // As after a restart without a majority, where the state has just been read from the disk.
+        || shared.defers_checkpoints.load(Ordering::Relaxed)
     {
         return;
     }

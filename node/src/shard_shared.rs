@@ -128,6 +128,8 @@ pub(crate) struct ShardShared {
     pub(crate) checkpoint_index: AtomicU64,
     /// By the host: the last checkpoint that the log records.
     pub(crate) checkpoint_recorded: AtomicU64,
+    /// No checkpoint begins until a leader has confirmed what this replica has applied.
+    pub(crate) defers_checkpoints: AtomicBool,
     /// With what its engine was made.
     pub(crate) engine: OnceLock<EngineConfig>,
     /// Up to where the log is archived, and when that was last heard.
@@ -274,6 +276,7 @@ impl ShardShared {
             slots_epoch: AtomicU64::new(0),
             checkpoint_index: AtomicU64::new(0),
             checkpoint_recorded: AtomicU64::new(0),
+            defers_checkpoints: AtomicBool::new(false),
             engine: OnceLock::new(),
             archived: Mutex::default(),
             piece_size: PieceSize::default(),

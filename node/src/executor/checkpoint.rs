@@ -417,14 +417,15 @@ impl Executor {
         if let State::Running { outlet, .. } = &self.checkpoint.state {
             outlet.end_turn();
         }
-        let is_in_doubt = self.is_in_doubt();
+        // Who loaded a state from before a decision that it acts by already could not tell that it does.
+        let must_wait = self.is_in_doubt() || self.aside.is_ahead(self.applied);
+        self.shared.defers_checkpoints.store(must_wait, Ordering::Relaxed);
         match &self.checkpoint.state {
             State::Idle if self.lost => {
                 self.checkpoint.let_room_go();
                 self.shared.fails_checkpoints.store(false, Ordering::Relaxed);
             }
-            // Who loaded a state from before a decision that it acts by already could not tell that it does.
-            State::Idle if is_in_doubt || self.aside.is_ahead(self.applied) => {}
+            State::Idle if must_wait => {}
             State::Idle => {
                 let used_memory = self.shared.used_memory.load(Ordering::Relaxed);
                 if let Some(share) = self.share() {
