@@ -415,8 +415,9 @@ class Small(Servers):
                     client("SADD {s}a 1"), client("SADD {s}b 1"), client("SMOVE {s}a {s}b 1"),
                     client("EVAL", "return cmsgpack.unpack(string.char(207,255,255,255,255,255,255,"
                            "255,255)) > 0 and 'positive' or 'negative'", 0),
+                    # Scripts are told of no later version than clients.
                     client("EVAL", "return redis.REDIS_VERSION", 0)
-                    == [line.split(":")[1] for line in client("INFO server").split("\r\n")
+                    <= [line.split(":")[1] for line in client("INFO server").split("\r\n")
                         if line.startswith("redis_version")][0],
                     client("FUNCTION", "LOAD", "REPLACE", "#!lua name=\"quoted\"\n"
                            "redis.register_function('f', function() return 1 end)"),

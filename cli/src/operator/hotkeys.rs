@@ -165,6 +165,6 @@ mod tests {
         let most = seen.most(9);
         assert_eq!(most[0], ("0", "a b".to_owned(), Uses { reads: 1, writes: 1 }));
         assert_eq!(most.len(), 3);
-        assert!(most.iter().any(|(_, key, _)| key == "c\0\""), "{most:?}");
+        assert!(most.iter().any(|(_, key, _)| key == r#""c\x00\"""#), "{most:?}");
     }
 }
