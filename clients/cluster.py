@@ -223,6 +223,8 @@ class Killing:
         while not self._end.wait(self.pause):
             self.kills += kill_a_primary(1 + self.kills % SHARDS)
             self._killed.set()
+            # On a slow machine the next kill would otherwise take the majority.
+            wait_for_killed_nodes()
 
     def wait(self):
         """Returns after the next kill."""

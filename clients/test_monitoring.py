@@ -75,7 +75,10 @@ class Monitoring(unittest.TestCase):
         found = shown("--redis.addr", f"rediss://{cluster.host}:{cluster.port}",
                       "--tls-ca-cert-file", cluster.ca)
         self.assertGreater(len(expected), 100)
-        self.assertEqual(expected - found, set())
+        # INFO leaves out what Holdfast does not measure.
+        unmeasured = re.compile("allocator|defrag|lazyfree|resync|replication_backlog_bytes|main_thread|sanitizations"
+                                "|expired_(stale|time_cap)|memory_used_(startup|overhead|lua|dataset)|mem_clients_slaves")
+        self.assertEqual({name for name in expected - found if not unmeasured.search(name)}, set())
 
 
 if __name__ == "__main__":

@@ -103,7 +103,7 @@ class OwnCluster(unittest.TestCase):
         self.holdfast("auth", "rotate", "--user", "stays")
         self.assertEqual(self.holdfast("groups", "set", "shops", "~b:* +@read")[0]["users"], ["stays"])
         for words, reason in [(["delete", "shops"], "still in"), (["add", "nosuch", "a"], "no group"),
-                              (["set", "shops", "nopass"], "no permission"),
+                              (["set", "shops", "nopass"], "not a permission"),
                               (["add", "shops", "a", "holdfast-internal"], "cluster's own")]:
             self.assertIn(reason, self.holdfast("groups", *words, code=1))
         self.assertEqual(keys(), {"default": ["~*"], "stays": ["~b:*"], "removed": [], "own": ["~own"]})

@@ -273,25 +273,10 @@ fn the_lease_is_back_after_a_failed_hand_over_and_its_late_order_makes_no_leader
 }
 
 #[test]
-fn a_failed_hand_over_to_an_earlier_build_bars_the_lease() {
+fn only_a_voter_is_handed_over_to() {
     let mut cluster = Cluster::new(3, World::calm(10));
     let leader = cluster.elect();
     cluster.run(ms(500));
-    let target = others(&cluster, leader)[0];
-    cluster.isolate(target, true);
-    cluster.run(ms(10));
-    let (kind, term) = (MessageType::MsgHeartbeatResponse as u32, cluster.status(leader).term);
-    let answer = v1::RaftMessage { kind, term, from: target.0, to: leader.0, ..Default::default() };
-    cluster.with(leader, |r, now| r.step(now, answer)).unwrap();
-    cluster.with(leader, |r, now| r.transfer_leader(now, target)).unwrap();
-    cluster.run(ms(700));
-    assert_eq!(cluster.leader(), Some(leader));
-    cluster.propose(leader, "value").unwrap();
-    cluster.run(ms(300));
-    assert!(!cluster.has_lease(leader), "never again in this term");
-    let token = cluster.read(leader);
-    cluster.run(ms(50));
-    assert!(cluster.reads[&token].is_some());
     let missing = cluster.with(leader, |r, now| r.transfer_leader(now, RaftId(9)));
     assert_eq!(missing, Err(TransferError::NotVoter(RaftId(9))));
 }

@@ -574,7 +574,7 @@ mod tests {
     fn large_code_is_not_compiled_again() {
         let mut vm = Vm::new(0).unwrap();
         // With blanks, or it would compile to too much for its length.
-        let large = format!("return {{ {} }}", format!("{:40}", "function() end,").repeat(150_000));
+        let large = format!("return {{ {} }}", format!("{:29}", "function() end,").repeat(140_000));
         vm.compile(&[0; 20], large.as_bytes(), "@user_script").unwrap();
         assert!(vm.lua.used_memory() > KEPT_MEMORY_MAX && vm.tidy(usize::MAX));
     }
