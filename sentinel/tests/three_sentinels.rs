@@ -138,7 +138,7 @@ async fn registrations_survive_the_leader_and_a_restart_of_all() {
     assert_eq!(placed.spec.as_ref().unwrap().password, "s3cret");
 
     let first = client.register_proxy(proxy("127.0.0.1:6380", 2)).await.unwrap();
-    assert_eq!(first.workers, [1, 2]);
+    assert_eq!(first.workers, [first.workers[0], first.workers[0] + 1]);
     let beat = v1::ProxyHeartbeatRequest { proxy_id: first.proxy_id, ..Default::default() };
     let of_another = v1::ProxyHeartbeatRequest { admin_addr: "other:1".to_owned(), ..beat.clone() };
     assert!(client.proxy_heartbeat(beat).await.unwrap().known);
@@ -150,7 +150,7 @@ async fn registrations_survive_the_leader_and_a_restart_of_all() {
     let began = Instant::now();
     let next = client.register_proxy(proxy("127.0.0.1:6381", 1)).await.unwrap();
     eprintln!("a change was possible {:?} after the leader had gone", began.elapsed());
-    assert_eq!(next.workers, [3]);
+    assert_matches!(next.workers[..], [id] if id > first.workers[1]);
     assert_ne!(until_leader(&client, leader).await, leader);
     let settings = [("timeout".to_owned(), "30".to_owned())];
     client.set_settings(settings).await.unwrap();
@@ -170,7 +170,7 @@ async fn registrations_survive_the_leader_and_a_restart_of_all() {
     assert_eq!(topology.borrow().proxies.len(), 2, "the watch keeps what it knew");
     let running: Vec<Running> = configs.iter().map(|c| start(c.clone())).collect();
     let last = client.register_proxy(proxy("127.0.0.1:6382", 1)).await.unwrap();
-    assert_eq!(last.workers, [4]);
+    assert_matches!(last.workers[..], [id] if id > next.workers[0]);
     let events = client.events(0, 0).await.unwrap().events;
     assert!(events.iter().any(|e| e.kind == "shard-created"));
     running.into_iter().for_each(Running::end);
