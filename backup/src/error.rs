@@ -20,7 +20,7 @@ pub enum BackupError {
     #[error("{name} is damaged: {reason}")]
     Damaged { name: String, reason: String },
     /// A manifest that is not written.
-    #[error("the backup is not whole: {0}")]
+    #[error("the backup is damaged: {0}")]
     Unfit(String),
     /// The backup that was to take the place of older ones.
     #[error("backup {id} cannot be read back, so nothing older is removed: {error}")]

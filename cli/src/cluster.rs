@@ -41,7 +41,7 @@ impl ClusterFile {
 
     pub fn load(path: &Path) -> anyhow::Result<Self> {
         let text = text_file::read(path)
-            .with_context(|| format!("read {} (is it a cluster's folder?)", path.display()))?;
+            .with_context(|| format!("read {} (is it a cluster's directory?)", path.display()))?;
         let mut file: Self =
             toml::from_str(&text).with_context(|| format!("{}", path.display()))?;
         if let (Some(tls), Some(folder)) = (&mut file.internal_tls, path.parent()) {
@@ -71,7 +71,7 @@ impl ClusterFile {
 /// Where the operator's commands find the cluster.
 #[derive(clap::Args, Debug, Clone)]
 pub struct ClusterArgs {
-    /// The data folder of a cluster started by `up`, or a cluster file.
+    /// The data directory of a cluster started by `up`, or a cluster file.
     #[arg(long, env = "HOLDFAST_CLUSTER", default_value = "holdfast-data", global = true)]
     pub cluster: PathBuf,
     /// Print JSON instead of tables.

@@ -26,10 +26,10 @@ pub(crate) struct DaemonArgs {
     /// per module as in `info,raft=warn`.
     #[arg(long, env = "HOLDFAST_LOG")]
     log: Option<String>,
-    /// Failure domain of a node, in place of the configuration's: for orchestrators that decide where it runs.
+    /// Failure domain of a node, overriding the configuration: for orchestrators that decide where it runs.
     #[arg(long, env = "HOLDFAST_ZONE")]
     zone: Option<String>,
-    /// End when the process that started this one ends.
+    /// Exit when the parent process exits.
     #[arg(long, hide = true)]
     end_with_parent: bool,
 }

@@ -31,7 +31,7 @@ const IN_PLACE_OF: &str = "; in place of backup ";
 const MAKE_ROOM: &str = "Each shard has an equal share of maxmemory: raise that until all is loaded and `holdfast rebalance` has spread it";
 
 #[derive(Debug, thiserror::Error)]
-#[error("there is no room for it within maxmemory: {0} keys were evicted")]
+#[error("it does not fit within maxmemory: {0} keys were evicted")]
 struct NoRoom(u64);
 
 #[derive(Debug, thiserror::Error)]
@@ -42,7 +42,7 @@ struct SetBack(String);
 
 /// The count of evictions says nothing, and something that was stored is gone.
 #[derive(Debug, thiserror::Error)]
-#[error("keys may have been evicted for want of room within maxmemory")]
+#[error("keys may have been evicted to stay within maxmemory")]
 struct PerhapsEvicted;
 
 /// Fills an empty cluster with `what`. If `load` fails, the cluster is empty again; but not if an earlier attempt had
@@ -213,7 +213,7 @@ pub(crate) async fn check_room(target: &Target, bytes: u64) -> anyhow::Result<()
     let limit = target.figure("maxmemory").await?;
     ensure!(
         limit == 0 || bytes <= limit,
-        "there is no room for it: it has {bytes} bytes, and maxmemory is {limit}"
+        "it does not fit: it has {bytes} bytes, and maxmemory is {limit}"
     );
     Ok(())
 }
@@ -244,7 +244,7 @@ pub(crate) fn check_shares(
         let bytes: u64 = SlotSet::of(&shard.slots).iter().map(|slot| slots[slot.index()]).sum();
         ensure!(
             bytes <= share,
-            "there is no room for it: shard {} would get {bytes} bytes, and its share of maxmemory is {share}. {MAKE_ROOM}",
+            "it does not fit: shard {} would get {bytes} bytes, and its share of maxmemory is {share}. {MAKE_ROOM}",
             shard.id
         );
     }
@@ -274,7 +274,7 @@ pub(crate) async fn refuse_if_importing(target: &Target) -> anyhow::Result<()> {
     };
     ensure!(
         phase.as_bytes().is_none_or(|phase| phase == finished.as_bytes()),
-        "an import from a running server has not finished (`holdfast import status`), and nothing was changed. To give it up, stop \
+        "an import from a running server has not finished (`holdfast import status`), and nothing was changed. To abandon it, stop \
          its process, and then `DEL {IMPORT_MARK}`"
     );
     Ok(())
@@ -310,9 +310,10 @@ fn refuse_if_ended(mark: Option<&str>, present: &Setbacks) -> anyhow::Result<()>
     let Some(mark) = mark.filter(may_have_ended) else { return Ok(()) };
     let replaced = mark.rfind(IN_PLACE_OF).map_or("", |at| mark[at..].trim_end());
     bail!(
-        "an earlier run ({}{replaced}) may have finished: a shard has lost writes, or was removed, since it began (`holdfast events`). Later backups may lack keys, so name \
-         that one from now on. If clients use this cluster: `DEL {MARK}`; `restore BACKUP --only '*'` then brings the keys that are missing, also those that \
-         clients have deleted. If not: FLUSHALL, and begin anew",
+        "an earlier run ({}{replaced}) may have finished: a shard has lost writes, or was removed, since it \
+         began (`holdfast events`). Later backups may lack keys, so name that one from now on. If clients \
+         use this cluster: `DEL {MARK}`; `restore BACKUP --only '*'` then brings the keys that are missing, \
+         also those that clients have deleted. If not: FLUSHALL, and start over",
         what_fills(mark)
     )
 }

@@ -33,23 +33,23 @@ const BACKUP_KEY: &str = "backup.key";
 
 /// Write secrets, certificates and configuration files for several machines or containers.
 ///
-/// Changes nothing if the folder has them already. `--hand-out` sorts out what is to be copied to each process.
-/// Processes may share machines.
-/// `ca.key` and `internal-ca.key` sign certificates: no process needs them. Nodes get `client-ca.pem`, which holds the
-/// former, to put it into backups.
+/// Changes nothing if the directory has them already. `--hand-out` sorts out what is to be copied
+/// to each process. Processes may share machines. `ca.key` and `internal-ca.key` sign certificates:
+/// no process needs them. Nodes get `client-ca.pem`, which holds the former, to put it into
+/// backups.
 #[derive(clap::Args, Debug, Clone)]
 pub(crate) struct InitArgs {
-    /// Folder to write into.
+    /// Directory to write into.
     #[arg(long)]
     dir: PathBuf,
-    /// Also copy into FOLDER/node-1 and so on what that process needs, and nothing else; again at each run.
-    /// Flags that differ from the first run's are then only warned of.
-    #[arg(long, env = "HOLDFAST_HAND_OUT", value_name = "FOLDER")]
+    /// Also copy into DIR/node-1 and so on what that process needs, and nothing else; again at each
+    /// run. Flags that differ from the first run's are then only warned of.
+    #[arg(long, env = "HOLDFAST_HAND_OUT", value_name = "DIR")]
     hand_out: Option<PathBuf>,
-    /// Where this folder will lie on the machines [default: --dir].
+    /// Where this directory will be on the machines [default: --dir].
     #[arg(long)]
     config_dir: Option<PathBuf>,
-    /// Where the processes keep their data, each in a folder of its own.
+    /// Where the processes keep their data, each in a directory of its own.
     #[arg(long, default_value = "/data")]
     data_dir: PathBuf,
     /// Host name of a sentinel; 1, 3 or 5 times.
@@ -71,7 +71,7 @@ pub(crate) struct InitArgs {
     /// How many shards, 1 to 64.
     #[arg(long, default_value_t = 1)]
     shards: u32,
-    /// How many copies of each shard's data.
+    /// Replicas of each shard, the primary included.
     #[arg(long, default_value_t = 3)]
     replicas: u32,
     /// How many logical databases.
@@ -80,8 +80,8 @@ pub(crate) struct InitArgs {
     /// When writes reach the disk [default: aof-always].
     #[arg(long, env = "HOLDFAST_PERSISTENCE", value_name = "MODE", value_parser = persistence::parser())]
     persistence: Option<String>,
-    /// Where the nodes store backups: `s3://bucket/prefix`, or `file:///folder` if they share one.
-    /// A new cluster needs this or --no-backups.
+    /// Where the nodes store backups: `s3://bucket/prefix`, or `file:///directory` if they share
+    /// one. A new cluster needs this or --no-backups.
     #[arg(long, value_name = "URL")]
     backup_store: Option<String>,
     /// Make no backups: data that is deleted by mistake, or lost with all its replicas, is gone for good.
@@ -128,8 +128,8 @@ fn write(args: &InitArgs) -> anyhow::Result<()> {
     let own = Some(args.dir.join("secret")).filter(|it| it.exists() && !unfinished.exists());
     if let Some(secret) = own.or_else(|| handed_out_secret(args.hand_out.as_ref()?)) {
         bail!(
-            "{} is missing, but {} belongs to a cluster, whose data and backups cannot be read without the files there: \
-             put back what is missing, or choose other folders",
+            "{} is missing, but {} belongs to a cluster, whose data and backups cannot be read without the \
+             files there: restore what is missing, or choose other directories",
             cluster_file.display(),
             secret.display()
         );
@@ -219,11 +219,14 @@ impl InitArgs {
         }
         // Docker compose has stopped the processes by now, and starts them only if this succeeds.
         if !wrong.is_empty() && self.hand_out.is_some() {
-            say!("warning: the cluster stays as it was founded ({})", wrong.join(", "));
+            say!(
+                "warning: the cluster keeps the settings it was bootstrapped with ({})",
+                wrong.join(", ")
+            );
         } else if !wrong.is_empty() {
             bail!(
                 "{} has the files of another deployment ({}): nothing is changed. Change its files by hand, \
-                 or choose another folder",
+                 or choose another directory",
                 self.dir.display(),
                 wrong.join(", ")
             );

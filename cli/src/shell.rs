@@ -4,14 +4,13 @@ use crate::output::say;
 use anyhow::Context;
 use std::path::PathBuf;
 
-/// Print what lets a shell complete commands and flags:
-/// `holdfast completion bash >/etc/bash_completion.d/holdfast`.
+/// Print a shell completion script: `holdfast completion bash >/etc/bash_completion.d/holdfast`.
 #[derive(clap::Args)]
 pub(crate) struct CompletionArgs {
     shell: clap_complete::Shell,
 }
 
-/// Print the manual page, or write one for each command into a folder.
+/// Print the manual page, or write one for each command into a directory.
 #[derive(clap::Args)]
 pub(crate) struct ManArgs {
     /// Such as /usr/local/share/man/man1.

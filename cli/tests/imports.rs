@@ -238,7 +238,7 @@ async fn a_power_cut_makes_an_import_begin_anew_and_one_ends_without_its_source(
     let mut target = cluster.connect().await.unwrap();
     calls(&mut target, "SET own 1").await;
     let error = refused(&cluster.folder, &["import", &redis.uri]).await;
-    assert!(error.contains("FLUSHALL, and this command begins anew"), "{error}");
+    assert!(error.contains("FLUSHALL, and this command starts over"), "{error}");
     assert_eq!(texts(&call(&mut target, &["GET", "own"]).await), ["1"]);
     calls(&mut target, "FLUSHALL").await;
     let mut import = Import::start(&cluster, &[&redis.uri]);
@@ -282,7 +282,7 @@ async fn without_its_source_an_import_leaves_no_half_command_half_snapshot_or_la
         format!("HSET holdfast:import phase filling; SET new 1 PXAT {later}; SET own 1 PXAT {far}");
     calls(&mut target, &fill).await;
     let error = refused(&cluster.folder, &FINISH).await;
-    assert!(error.contains("not loaded whole"), "{error}");
+    assert!(error.contains("not loaded completely"), "{error}");
     calls(&mut target, "DEL holdfast:import").await;
     let said = String::from_utf8(run(&cluster.folder, &["doctor"]).await.stdout).unwrap();
     assert!(said.contains("1,114 years"), "{said}");

@@ -199,7 +199,7 @@ async fn a_shard_whose_logs_are_all_damaged_goes_on_from_the_longest() {
         assert!(begun.elapsed() < LIMIT, "{found}");
     }
     let other_way = text(&holdfast(&cluster, &["recover", "1", "--from-backups"]).stdout);
-    assert!(other_way.contains("would go on from its last backup"), "{other_way}");
+    assert!(other_way.contains("would be restored from its last backup"), "{other_way}");
     let done = holdfast(&cluster, &["recover", "1", "--yes", "shard-1"]);
     assert!(done.status.success() && text(&done.stdout).contains("(damaged)"), "{done:?}");
 
@@ -310,7 +310,10 @@ async fn go_on_from_a_checkpoint(spoil: fn(&Path, &[u8])) {
     })
     .await;
     let done = holdfast(&cluster, &["recover", "1", "--from-checkpoint", "--yes", "shard-1"]);
-    assert!(done.status.success() && text(&done.stdout).contains("first copy above"), "{done:?}");
+    assert!(
+        done.status.success() && text(&done.stdout).contains("first replica above"),
+        "{done:?}"
+    );
     cluster.wait_healthy(LIMIT).await.unwrap();
     let mut client = cluster.connect().await.unwrap();
     assert_eq!(call(&mut client, &["INCR", "key:1"]).await, Value::Integer(2));
@@ -666,7 +669,7 @@ async fn a_new_node_with_a_copied_host_makes_no_only_copy_gone() {
         .map(|_| text(&end_of(copy_of_node(&cluster, "copy.toml", "empty", "127.0.0.1")).stderr));
     let refusal = refusals.find(|it| !it.contains("used twice")).unwrap();
     cluster.signal("node-1", Signal::CONT).unwrap();
-    assert!(refusal.contains("has an only copy"), "{refusal}");
+    assert!(refusal.contains("has the only replica of a shard"), "{refusal}");
     cluster.wait_healthy(LIMIT).await.unwrap();
 }
 
@@ -717,7 +720,10 @@ async fn sentinels_of_two_foundings_do_not_mix_their_logs() {
         }
     };
     put_back("sentinel-1");
-    until(|it| it.sentinel_leader > 1 && it.sentinels[0].waits_for.contains("two foundings")).await;
+    until(|it| {
+        it.sentinel_leader > 1 && it.sentinels[0].waits_for.contains("different bootstraps")
+    })
+    .await;
     put_back("sentinel-2");
     until(|it| (1..=2).contains(&it.sentinel_leader) && it.sentinels[0].waits_for.is_empty()).await;
     // Some heartbeats, which the third would have answered.

@@ -114,8 +114,7 @@ impl Folder {
                 if !fits(left, total, len) || !fits(by_files, total, 0) =>
             {
                 Err(Failure::Other(format!(
-                    "the disk is nearly full, of bytes or of files: {left} bytes are left; `holdfast backup prune` removes what has had \
-                 its time, and with `--log-before BACKUP` more"
+                    "the disk is nearly full, of bytes or of files: {left} bytes are left; `holdfast backup prune` removes what has expired, and with `--log-before BACKUP` more"
                 )))
             }
             _ => Ok(upload),

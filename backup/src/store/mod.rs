@@ -71,7 +71,7 @@ impl Store {
             Some(("file", path)) if path.starts_with('/') => {
                 Place::Folder(folder::Folder::new(path))
             }
-            Some(("file", _)) => return Err(wrong("a folder's path begins with /")),
+            Some(("file", _)) => return Err(wrong("a directory's path must begin with /")),
             Some(("s3", place)) => {
                 let (name, prefix) = place.split_once('/').unwrap_or((place, ""));
                 if name.is_empty() {
@@ -79,7 +79,7 @@ impl Store {
                 }
                 Place::Bucket(bucket::Bucket::open(config, name, prefix)?)
             }
-            _ => return Err(wrong("expected file:///folder or s3://bucket/prefix")),
+            _ => return Err(wrong("expected file:///directory or s3://bucket/prefix")),
         };
         Ok(Self { place, url })
     }

@@ -25,10 +25,10 @@ pub(crate) struct BenchArgs {
     /// Requests sent at once on each connection.
     #[arg(short = 'P', long, default_value_t = 1)]
     pub(crate) pipeline: usize,
-    /// Stop after so many requests in all (0: only --duration counts).
+    /// Stop after this many requests in total (0: only --duration counts).
     #[arg(short = 'n', long, default_value_t = 0)]
     pub(crate) requests: u64,
-    /// Stop after so many seconds.
+    /// Stop after this many seconds.
     #[arg(long, default_value_t = 10.0)]
     pub(crate) seconds: f64,
     /// Requests per second in all (open loop; latency counts from when a request was due).
@@ -53,7 +53,7 @@ pub(crate) struct BenchArgs {
     /// How keys are chosen: uniform, sequential or zipf (theta 0.99).
     #[arg(long, default_value = "uniform")]
     pub(crate) distribution: String,
-    /// Seed of the choices.
+    /// Random seed.
     #[arg(long, default_value_t = 1)]
     pub(crate) seed: u64,
     /// Report the CPU time these processes (pids, separated by commas) used meanwhile.

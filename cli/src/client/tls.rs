@@ -19,7 +19,7 @@ pub struct ClientTls {
     pub server_name: Option<String>,
 }
 
-/// What is shown to a server that demands a client certificate.
+/// Client certificate for servers that require one.
 #[derive(clap::Args, Clone, Debug, Default)]
 pub struct ClientCertificate {
     /// Certificate chain (PEM) for proxies that demand one. Default, except for `bench`: the operator's of the cluster file.

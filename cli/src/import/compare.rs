@@ -35,7 +35,7 @@ pub(crate) struct CompareArgs {
     /// Compare the values too.
     #[arg(long)]
     full: bool,
-    /// Authority of the server's certificate, for rediss://.
+    /// CA certificate of the server, for rediss://.
     #[arg(long, value_name = "FILE")]
     source_cacert: Option<PathBuf>,
 }

@@ -27,7 +27,7 @@ const CATCH_UP_MAX: Duration = Duration::from_secs(10);
 /// `aof-everysec` has synced a write by then.
 const SYNCED_AFTER: Duration = Duration::from_secs(2);
 
-const BEGIN_ANEW: &str = "the import must begin anew, after a FLUSHALL of this cluster";
+const BEGIN_ANEW: &str = "the import must start over, after a FLUSHALL of this cluster";
 
 /// True if everything is here. Otherwise the source and the import go on, and the first state's note says why.
 pub(super) async fn cut_over(
@@ -172,7 +172,8 @@ async fn attempt(
     };
     ensure!(
         args.scan || evicted == Evicted::Keys(0),
-        "keys were evicted, or may have been, and later changes may have made them anew in part. With `noeviction` the same command begins anew"
+        "keys were evicted, or may have been, and later changes may have partly recreated them. With \
+         `noeviction` the same command starts over"
     );
     let counts = format!("{there} keys there, {here} here");
     // Nothing has expired here that has not there, so the counts of an exact import are equal.
@@ -265,14 +266,14 @@ pub(super) async fn without_source(
     };
     let note = match states.iter().all(is_exact) {
         true => "without the source: its last writes may be missing",
-        false => "without the source, and not whole: keys may be missing or differ",
+        false => "without the source, and incomplete: keys may be missing or differ",
     };
     ensure!(!states.is_empty(), "there is no live import into this cluster");
     if let Some(state) = states.iter().find(|state| state.phase == Phase::Filling) {
         // After a setback the cluster may have been in use for long.
         ensure!(
             setbacks.check_against(&state.setbacks).is_err(),
-            "the snapshot of {} was not loaded whole. If it has arrived (not with --scan), it is in the import's --work-dir, in {}: FLUSHALL, and import that file \
+            "the snapshot of {} was not loaded completely. If it has arrived (not with --scan), it is in the import's --work-dir, in {}: FLUSHALL, and import that file \
              (of a cluster: one of each primary). To end with the part that is here: `DEL {OWN}`, and this command again",
             state.source,
             folder_name(&state.owner)
@@ -312,9 +313,7 @@ pub(super) async fn without_state(
     // There may have been no import: clients' keys with a thousand years to live stay as they are.
     let moments = expiry::century(caller.time_ms().await?);
     let mut own = Caller::new(Arc::new(Target::unrestricted(cluster)?));
-    let count = expiry::settle(&mut own, true, &moments)
-        .await
-        .context("give keys back when they expire")?;
+    let count = expiry::settle(&mut own, true, &moments).await.context("restore expiry times")?;
     scan::delete(caller, &format!("{OWN}:*"), |_, key| is_own(key)).await?;
     super::parking::release(caller, false).await?;
     Ok(count)
@@ -343,7 +342,7 @@ pub(super) async fn complete(
         let before = fill::setbacks(cluster).await?;
         expiry::settle(&mut own, state.field_expiry, &expiry::ANY)
             .await
-            .context("give keys back when they expire")?;
+            .context("restore expiry times")?;
         // A loss of power would undo that, and nobody would do it again.
         if setbacks_when_synced(caller, cluster).await?.check_against(&before).is_ok() {
             break;

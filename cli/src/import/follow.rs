@@ -218,8 +218,9 @@ async fn take_over(
         // What was lost may be the end of this import.
         ensure!(
             !setbacks.may_hide_an_end(&state.setbacks),
-            "a shard has lost writes, or was removed, since this import began (`holdfast events`), so it cannot go on. If it had been finished, and clients use \
-             this cluster: `holdfast import finish --without-source`. If not: FLUSHALL, and this command begins anew"
+            "a shard has lost writes, or was removed, since this import began (`holdfast events`), so it \
+             cannot go on. If it had been finished, and clients use this cluster: `holdfast import finish \
+             --without-source`. If not: FLUSHALL, and this command starts over"
         );
     }
     // Whoever asked an earlier process for it does not expect a pause of the source now.

@@ -43,8 +43,9 @@ impl Lineage {
             && (has_all || server.address != self.server.address);
         ensure!(
             is_first || server.run_id == self.server.run_id || descends,
-            "{} has restarted or was replaced, and may lack data that this cluster has: nothing is copied from it. To keep what is here, \
-             stop the import and `holdfast import finish --without-source`. To copy the source anew, FLUSHALL here and import again",
+            "{} has restarted or was replaced, and may lack data that this cluster has: nothing is copied \
+             from it. To keep what is here, stop the import and `holdfast import finish --without-source`. \
+             To copy the source from scratch, FLUSHALL here and import again",
             server.address
         );
         Ok(())

@@ -54,8 +54,8 @@ const GONE_AFTER_MS: u64 = 60_000;
 
 /// Bring data of Redis or Valkey into an empty cluster.
 ///
-/// From a running server the cluster gets everything, then each change as it happens, until `holdfast import
-/// finish`. Stopped and started again it goes on where it was.
+/// From a running server the cluster gets a full sync, then each change as it happens, until
+/// `holdfast import finish`. If restarted, the import resumes where it stopped.
 #[derive(clap::Args)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 pub(crate) struct ImportArgs {
@@ -67,13 +67,13 @@ pub(crate) struct ImportArgs {
     /// For servers that refuse PSYNC: copy keys with SCAN and DUMP, and again on their events. Not exact.
     #[arg(long, conflicts_with = "skip_unsupported")]
     scan: bool,
-    /// Authority of the server's certificate, for rediss://.
+    /// CA certificate of the server, for rediss://.
     #[arg(long, value_name = "FILE")]
     source_cacert: Option<PathBuf>,
     /// Where the server's snapshot, and what it sends meanwhile, is kept.
-    #[arg(long, value_name = "FOLDER", default_value = ".")]
+    #[arg(long, value_name = "DIR", default_value = ".")]
     work_dir: PathBuf,
-    /// Where Prometheus reads how far a live import is behind.
+    /// Address for Prometheus metrics on the lag of a live import.
     #[arg(long, value_name = "IP:PORT")]
     metrics_listen: Option<std::net::SocketAddr>,
     #[command(subcommand)]
@@ -82,7 +82,7 @@ pub(crate) struct ImportArgs {
 
 #[derive(clap::Subcommand)]
 enum ImportCommand {
-    /// Show how far a live import is.
+    /// Show the progress of a live import.
     Status,
     /// Pause the source's writes, wait for the last of them, and end the import.
     Finish {
@@ -228,7 +228,7 @@ async fn ask_to_finish(
     if without_source && State::read_all(&mut caller).await?.is_empty() {
         let count = finish::without_state(&mut caller, cluster).await?;
         let note = format!(
-            "no import is known, but {count} keys had put off when they expire, and have that back"
+            "no import is known, but {count} keys had their expiry deferred by one; their expiry times are restored"
         );
         if cluster.json {
             say!("{}", serde_json::json!({ "finished": true, "note": note }));
@@ -274,7 +274,7 @@ async fn ask_to_finish(
             }
             Phase::Finishing if silent_ms > GONE_AFTER_MS && !hinted => {
                 eprintln!(
-                    "holdfast: keys still get back when they expire; if `holdfast import` has ended, run it again"
+                    "holdfast: expiry times are still being restored; if `holdfast import` has ended, run it again"
                 );
                 hinted = true;
             }

@@ -181,8 +181,8 @@ impl Source {
         };
         let Uri { host, port, .. } = &known.uri;
         Err(anyhow!(
-            "{host}:{port} has taken the place of {} and is waited for ({why:#}). If the primary is in doubt, start the import \
-             again and name it",
+            "{host}:{port} has replaced {} and is waited for ({why:#}). If the primary is in doubt, start \
+             the import again and name it",
             self.name()
         ))
     }

@@ -132,8 +132,8 @@ impl Sender {
             is_broken = answer.is_none();
             let done = match answer {
                 Some(Value::Bulk(text)) if text == FAILED => bail!(
-                    "a command of the source has failed here, and the answer that says why was lost (out of memory?): the same \
-                     `holdfast import` begins anew"
+                    "a command of the source has failed here, and the answer that says why was lost (out of \
+                     memory?): the same `holdfast import` starts over"
                 ),
                 Some(Value::Bulk(offset)) => offset_in(&offset).with_context(|| {
                     let mark = self.stream.mark(transaction.slot);

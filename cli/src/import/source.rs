@@ -189,7 +189,7 @@ impl Link {
                     if *history != known.history && known.offset < self.marked {
                         self.known = None;
                         bail!(
-                            "the source's successor may lack writes that are imported: all is copied anew"
+                            "the source's successor may lack writes that are imported: starting a full resync"
                         );
                     }
                     (*history).clone_into(&mut known.history);

@@ -14,9 +14,9 @@ const SETTING: &str = "allow-list";
 pub(crate) enum AllowListCommand {
     /// Show the networks that clients may come from.
     Show,
-    /// Admit these networks and addresses and no others: `allow-list set 10.0.0.0/8 2001:db8::/32`.
+    /// Allow only these networks and addresses: `allow-list set 10.0.0.0/8 2001:db8::/32`.
     ///
-    /// It holds at once, also for clients that are connected.
+    /// It takes effect at once, also for connected clients.
     Set {
         #[arg(required = true)]
         networks: Vec<String>,

@@ -18,7 +18,7 @@ use std::path::PathBuf;
 pub(crate) enum AuthCommand {
     /// Give a user a new password, and let the old one work for a while.
     ///
-    /// Without a file or a command the password is made here and printed. Clients that are connected stay so.
+    /// Without a file or a command the password is generated and printed. Connected clients stay connected.
     Rotate(RotateArgs),
 }
 
@@ -29,7 +29,7 @@ pub(crate) struct RotateArgs {
     /// How long the old password still works, and at most those before it: `12h`, `7d`.
     #[arg(long, value_name = "TIME", default_value = "1d", value_parser = span::parse)]
     keep_old: Span,
-    /// End the old password now, and those from before earlier rotations.
+    /// Revoke the old password now, and those from earlier rotations.
     #[arg(long, conflicts_with = "keep_old")]
     at_once: bool,
     /// Take the new password from the first line of a file.

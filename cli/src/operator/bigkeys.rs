@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 /// Keys that are asked about at a time: small, so that others are not kept waiting.
 const BATCH: &str = "500";
 
-/// Look at all keys and show the largest ones. Clients go on meanwhile.
+/// Scan all keys and show the largest ones. Clients are not blocked.
 #[derive(clap::Args)]
 pub(crate) struct BigkeysArgs {
     /// How many to show.

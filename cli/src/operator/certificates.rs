@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 #[derive(clap::Subcommand)]
 pub(crate) enum CertificatesCommand {
-    /// Write a key and a certificate for each name, and an authority if there is none.
+    /// Write a key and a certificate for each name, and a CA if there is none.
     ///
     /// Example: holdfast certificates issue node-4 proxy-3
     Issue {
@@ -24,11 +24,11 @@ pub(crate) enum CertificatesCommand {
     ///
     /// Example: holdfast certificates renew --days 90
     Renew(Lifetime),
-    /// Make a new authority that signs from now on; the former ones stay trusted.
+    /// Create a new CA that signs from now on; the former ones stay trusted.
     ///
     /// Example: holdfast certificates add-authority
     AddAuthority,
-    /// Trust only the newest authority. Connections that rest on another one end.
+    /// Trust only the newest CA. Connections that depend on another one are closed.
     ///
     /// Example: holdfast certificates retire-authorities
     RetireAuthorities,
@@ -44,7 +44,7 @@ pub(crate) struct Lifetime {
 pub(super) fn run(command: &CertificatesCommand, cluster: &ClusterArgs) -> anyhow::Result<()> {
     let beside = cluster.file()?.internal_tls.map_or_else(|| cluster.path(), |tls| tls.ca_file);
     let beside = std::path::absolute(beside)?;
-    let folder = beside.parent().context("the cluster's files are in no folder")?;
+    let folder = beside.parent().context("the cluster's files are in no directory")?;
     let _lock = files::lock(folder)?;
     let mut next = "copy each file to its process; `holdfast status` shows what is in use";
     let written = match command {

@@ -20,7 +20,7 @@ pub(crate) struct ConnectionArgs {
     /// Print the certificate authority (PEM) in place of the addresses.
     #[arg(long)]
     ca: bool,
-    /// Where the authority's file lies for the client, if not where it lies here.
+    /// Path of the CA file on the client, if it differs from the path here.
     #[arg(long)]
     cacert: Option<PathBuf>,
 }

@@ -27,7 +27,7 @@ pub(crate) enum CredentialsCommand {
         #[arg(long = "for", value_name = "TIME", default_value = "always", value_parser = span::parse)]
         span: Span,
     },
-    /// Let nobody in with it any more; who is connected stays connected.
+    /// Revoke a credential. Connected clients stay connected.
     Delete { name: String },
 }
 
@@ -83,7 +83,7 @@ pub(super) async fn run(command: &CredentialsCommand, cluster: &ClusterArgs) -> 
             if cluster.json {
                 say!("{}", serde_json::json!({ "name": name, "deleted": true }));
             } else {
-                say!("nobody gets in with {name} any more");
+                say!("{name} is revoked");
             }
         }
     }

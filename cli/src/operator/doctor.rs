@@ -78,7 +78,7 @@ pub(super) async fn run(cluster: &ClusterArgs) -> anyhow::Result<()> {
         });
         say!("{}", serde_json::Value::from(found.collect::<Vec<_>>()));
     } else if found.is_empty() {
-        say!("nothing to do: copies, memory, clocks, certificates, backups and access are fine");
+        say!("nothing to do: replicas, memory, clocks, certificates, backups and access are fine");
     }
     for Advice { finding, remedy } in found.iter().filter(|_| !cluster.json) {
         say!("{finding}\n    {remedy}");
@@ -99,16 +99,16 @@ fn examine_places(topology: &Topology) -> Vec<Advice> {
         let used: BTreeSet<_> =
             shard.replicas.iter().filter_map(|replica| zone(replica.node)).collect();
         if shard.replicas.len() > 1 && used.len() == 1 && zones.len() > 1 {
-            let text = format!("all copies of shard {} are in one zone", shard.id);
+            let text = format!("all replicas of shard {} are in one zone", shard.id);
             found.push(advice(text, "add nodes in the other zones: `zone` in their files"));
         }
     }
     if topology.shards.iter().any(|shard| shard.replicas.len() < 3) {
-        let text = "with fewer than three copies a shard stands still when one is lost";
+        let text = "with fewer than three replicas a shard is unavailable when one is lost";
         found.push(advice(text, "production clusters have three: `--replicas 3`"));
     }
     if topology.sentinels.len() < 3 {
-        let text = "with fewer than three sentinels nobody orders failovers when one is lost";
+        let text = "with fewer than three sentinels none coordinates failovers when one is lost";
         found.push(advice(text, "production clusters have three, on different machines"));
     }
     for node in topology.nodes.iter().filter(|node| node.clock_ahead_ms != 0) {
@@ -151,7 +151,7 @@ fn examine_memory(status: &StatusReply, spec: &ClusterSpec) -> Vec<Advice> {
     let limit =
         spec.settings.get("maxmemory").and_then(|bytes| bytes.parse::<u64>().ok()).unwrap_or(0);
     if limit == 0 {
-        let text = "maxmemory has no limit: the system ends a node that takes too much";
+        let text = "maxmemory has no limit: the system kills a node that uses too much";
         return vec![advice(text, "holdfast parameters set maxmemory=BYTES")];
     }
     let up = status.nodes.iter().filter(|node| node.health() == NodeHealth::Up);
@@ -191,10 +191,11 @@ fn examine_crowding(topology: &Topology) -> Option<Advice> {
     let crowded = topology.nodes.iter().filter(|node| crowding.is_crowded(node.id()));
     let nodes: Vec<String> = crowded.map(|node| reports::names::label(topology, node.id)).collect();
     let text = format!(
-        "{} would not bear its replicas if the data grew to maxmemory: the system would end it",
+        "{} could not hold its replicas if the data grew to maxmemory: the system would kill it",
         nodes.join(" and ")
     );
-    let remedy = "lower maxmemory, or give it more memory, or start a node in its zone with memory of its own: copies move there after a quiet minute, or by `holdfast node drain`";
+    let remedy = "lower maxmemory, or give it more memory, or start a node in its zone with memory of its own: replicas \
+     move there after a quiet minute, or by `holdfast node drain`";
     (!nodes.is_empty()).then(|| advice(text, remedy))
 }
 

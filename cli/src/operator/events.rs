@@ -7,7 +7,7 @@ use holdfast_sentinel::reports;
 
 #[derive(clap::Args)]
 pub(crate) struct EventsArgs {
-    /// Show the newest so many.
+    /// How many of the newest events to show.
     #[arg(long, short = 'n', default_value_t = 30)]
     last: usize,
 }

@@ -12,7 +12,7 @@ use holdfast_sentinel::reports;
 pub(crate) enum GroupsCommand {
     /// Show all groups with their members and rules.
     List,
-    /// Say what the members of a group, which may be new, may do: `groups set readers '~* +@read'`.
+    /// Create a group or set its ACL rules: `groups set readers '~* +@read'`.
     Set {
         name: String,
         /// Keys, channels, commands and categories as in ACL SETUSER, as one argument.

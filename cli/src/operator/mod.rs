@@ -45,7 +45,7 @@ pub(crate) enum OperatorCommand {
     /// Show what is wrong, then nodes, shards and primaries. Exit code 0: healthy, 3: something is
     /// missing, 4: a shard does not serve.
     Status(status::StatusArgs),
-    /// Hand a shard over to another node without losing or failing a request.
+    /// Move a shard's primary to another node without losing or failing a request.
     Failover(failover::FailoverArgs),
     /// Act on one replica.
     #[command(subcommand)]
@@ -53,38 +53,37 @@ pub(crate) enum OperatorCommand {
     /// Show or change how many replicas the shards have, how much memory, and when writes reach the disk.
     Plan(plan::PlanArgs),
     Resize(plan::ResizeArgs),
-    /// Add or remove shards, or move slots, while clients work; watch and steer that.
+    /// Add or remove shards, or move slots, online; watch and control the resharding.
     #[command(subcommand)]
     Shard(shard::ShardCommand),
     /// Move slots until the shards hold equal amounts of data, or are equally busy.
     Rebalance(shard::RebalanceArgs),
-    /// Go on from what is left of a shard, or of the sentinels, whose majority is gone for good. First shows
-    /// what would be lost.
+    /// Reseed a shard, or the sentinels, after a permanent loss of quorum. First shows what would be lost.
     Recover(recover::RecoverArgs),
     /// Show what happened: elections, failovers, restarts, changes.
     Events(events::EventsArgs),
     /// Show or change the cluster's settings.
     #[command(subcommand)]
     Parameters(parameters::ParametersCommand),
-    /// Say who may use the dashboard and the HTTP API, by tokens.
+    /// Manage access tokens for the dashboard and the HTTP API.
     #[command(subcommand)]
     Operators(operators::OperatorsCommand),
-    /// Say what clients may do.
+    /// Manage ACL users.
     #[command(subcommand)]
     Users(users::UsersCommand),
-    /// Have users share their rules.
+    /// Manage groups of users that share ACL rules.
     #[command(subcommand)]
     Groups(groups::GroupsCommand),
-    /// Give users new passwords.
+    /// Rotate users' passwords.
     #[command(subcommand)]
     Auth(auth::AuthCommand),
-    /// Give passwords names, and take single ones away.
+    /// Manage named passwords that can be revoked individually.
     #[command(subcommand)]
     Credentials(credentials::CredentialsCommand),
-    /// Issue and renew the certificates that the processes show each other.
+    /// Issue and renew the certificates for TLS between the processes.
     #[command(subcommand)]
     Certificates(certificates::CertificatesCommand),
-    /// Say where clients may come from.
+    /// Restrict the networks that clients may connect from.
     #[command(subcommand)]
     AllowList(allow_list::AllowListCommand),
     /// Show which commands took long.
@@ -100,7 +99,7 @@ pub(crate) enum OperatorCommand {
     /// Put databases or prefixes into one hash slot each.
     #[command(subcommand)]
     Colocation(colocation::ColocationCommand),
-    /// Make backups; show, copy and delete those in the store.
+    /// Create backups; list, download and delete those in the store.
     #[command(subcommand)]
     Backup(backup::BackupCommand),
     Snapshot(backup::snapshot::SnapshotArgs),

@@ -31,10 +31,10 @@ pub(crate) struct DrainArgs {
     /// It will be back within ten minutes: its replicas stay, other nodes lead, and nothing is replaced.
     #[arg(long)]
     for_restart: bool,
-    /// Have the node take part in everything again.
+    /// Cancel the drain and return the node to service.
     #[arg(long, conflicts_with = "for_restart")]
     cancel: bool,
-    /// Only say what would happen, and what is in the way.
+    /// Only show what would happen, and what prevents it.
     #[arg(long)]
     dry_run: bool,
     /// Do not wait until it is done.
@@ -54,7 +54,7 @@ pub(super) async fn run(command: &NodeCommand, cluster: &ClusterArgs) -> anyhow:
             let id = names::find(&topology, node).map_err(anyhow::Error::msg)?;
             if let Some(shard) = checks::only_replica_on(&topology, id).filter(|_| !force) {
                 bail!(
-                    "{node} has the only replica of shard {shard}: start it, or give that up with --force"
+                    "{node} has the only replica of shard {shard}: start it, or discard it with --force"
                 );
             }
             access.client().remove_node(id).await?;

@@ -17,9 +17,9 @@ use holdfast_sentinel::reports;
 pub(crate) enum OperatorsCommand {
     /// Show who has access, and until when.
     List,
-    /// Let somebody in. Prints a token, which is not shown again.
+    /// Create an operator. Prints a token, which is not shown again.
     Create {
-        /// Of a person or a program: the history names it beside what it did.
+        /// Name of a person or a program, recorded in the events that it causes.
         name: String,
         /// What it may do: `viewer` looks; `connector` also sees addresses and names of credentials, but no password; `dba-operator` also fails over,
         /// changes settings and users; `cluster-admin` does everything.
@@ -30,7 +30,7 @@ pub(crate) enum OperatorsCommand {
         #[arg(long = "for", value_name = "TIME", default_value = "90d", value_parser = span::parse)]
         span: span::Span,
     },
-    /// Keep somebody out from now on.
+    /// Delete an operator and revoke its token.
     Delete { name: String },
 }
 

@@ -50,7 +50,7 @@ struct What {
 struct SetArgs {
     #[command(flatten)]
     what: What,
-    /// Only say what would happen, and what is in the way.
+    /// Only show what would happen, and what prevents it.
     #[arg(long)]
     dry_run: bool,
 }
@@ -61,7 +61,7 @@ pub(crate) struct ResizeArgs {
     /// What all shards together may have, such as `512mb` or `4gb`.
     #[arg(long, value_name = "SIZE", value_parser = bytes)]
     memory: u64,
-    /// Only say what would happen, and what is in the way.
+    /// Only show what would happen, and what prevents it.
     #[arg(long)]
     dry_run: bool,
 }

@@ -19,13 +19,14 @@ const SENTINELS: &str = "sentinels";
 pub(crate) struct RecoverArgs {
     /// A shard's number, or `sentinels` for the sentinels' own group.
     what: String,
-    /// Go on without a question; NAME is what it would have you type: `shard-1`, `sentinels`.
+    /// Do not ask for confirmation; NAME is what the prompt would have you type: `shard-1`, `sentinels`.
     #[arg(long, value_name = "NAME")]
     yes: Option<String>,
-    /// For a shard of which only damaged or unfinished copies are left: go on from its backups instead.
+    /// For a shard with only damaged or incomplete replicas left: restore it from its backups instead.
     #[arg(long)]
     from_backups: bool,
-    /// For a shard whose best copy is a checkpoint without a log, or was still being made: go on from that, though the log is archived.
+    /// For a shard whose best replica is a checkpoint without a log, or was still syncing: reseed
+    /// from that, although the log is archived.
     #[arg(long, visible_alias = "from-copy", conflicts_with = "from_backups")]
     from_checkpoint: bool,
     /// For `sentinels`: a sentinel or node (HOST:PORT) that does not answer and never will, as its disk is gone for good.
@@ -86,13 +87,13 @@ async fn recover_shard(
     if args.from_backups && found.refusal.is_empty() {
         if found.restore_epoch == 0 {
             bail!(
-                "shard {shard} cannot go on from backups: it has a copy that is not damaged, or no node has a store ([backup])"
+                "shard {shard} cannot be recovered from backups: it has an undamaged replica, or no node has a store ([backup])"
             );
         }
         let intact = found.copies.iter().filter(|copy| !found.damaged.contains(&copy.node));
         for copy in intact.filter(|_| !cluster.json) {
             let (node, at) = (names::name(&topology, copy.node), time(copy.last_entry_ms));
-            say!("The unfinished copy on {node}, whose last write is of {at}, would be given up.");
+            say!("The incomplete replica on {node}, last written at {at}, would be discarded.");
         }
         found.copies.clear();
     }
@@ -100,8 +101,8 @@ async fn recover_shard(
         && !args.from_checkpoint
     {
         found.refusal = format!(
-            "the best copy {what}. If `holdfast backup log` reaches further: holdfast recover {shard} --from-backups. \
-             Otherwise: holdfast recover {shard} {option}"
+            "the best replica {what}. If `holdfast backup log` reaches further: holdfast recover {shard} \
+             --from-backups. Otherwise: holdfast recover {shard} {option}"
         );
     }
     if !cluster.json {
@@ -122,7 +123,7 @@ async fn recover_shard(
     }
     if !cluster.json {
         match found.done {
-            true => say!("{name} is founded anew; `holdfast status` shows when it serves"),
+            true => say!("{name} is reseeded; `holdfast status` shows when it serves"),
             false => {
                 let how = match (args.from_backups, args.from_checkpoint) {
                     (true, _) => " --from-backups",
@@ -166,10 +167,11 @@ async fn set_aside(
     let name = format!("shard-{shard}");
     if !cluster.json {
         say!(
-            "{name} stands still before log entry {index}: a command there ends every process that executes it. A \
-             replica may have executed it before and told its client so. If one is away and can come back, start it \
-             instead; if the nodes had too little memory, give them more, stop them in an orderly way and start them: they \
-             try again. Otherwise the shard can go on as if the command had never been sent, even if it was acknowledged."
+            "{name} is stalled at log entry {index}, a poison entry: a command in it crashes every process \
+             that executes it. A replica may already have executed it and replied to its client. If a \
+             replica is down and can come back, start it instead; if the nodes had too little memory, give \
+             them more, stop them cleanly and start them: they try again. Otherwise the shard can continue \
+             as if the command had never been sent, even if it was acknowledged."
         );
     }
     let done = confirmed(args, cluster, &name)?;
@@ -179,7 +181,9 @@ async fn set_aside(
     if cluster.json {
         say!("{}", serde_json::json!({ "shard": shard, "undecided_index": index, "done": done }));
     } else if done {
-        say!("{name} goes on without it; `record-set-aside` in `holdfast events` says what it was");
+        say!(
+            "{name} continues without it; `record-set-aside` in `holdfast events` says what was quarantined"
+        );
     } else {
         say!("\nNothing was done yet. To go on: holdfast recover {shard} --yes {name}");
     }
@@ -187,11 +191,11 @@ async fn set_aside(
 }
 
 fn print_shard(shard: u32, found: &RecoverShardReply, topology: &Topology) {
-    let mut table = super::table(["copy on", "last entry", "last write (UTC)"]);
+    let mut table = super::table(["replica on", "last entry", "last write (UTC)"]);
     for copy in &found.copies {
         let mut name = names::name(topology, copy.node);
         if found.put_back.contains(&copy.node) {
-            name += " (old folder)";
+            name += " (outdated data directory)";
         } else if copy.is_checkpoint_alone() {
             name += " (checkpoint without a log)";
         } else if found.damaged.contains(&copy.node) {
@@ -203,7 +207,7 @@ fn print_shard(shard: u32, found: &RecoverShardReply, topology: &Topology) {
     let gone = found.gone.iter().filter(|node| !found.damaged.contains(node));
     let gone: Vec<String> = gone.map(|id| names::name(topology, *id)).collect();
     if !gone.is_empty() {
-        say!("\ngone for good: the copies on {}", gone.join(", "));
+        say!("\npermanently lost: the replicas on {}", gone.join(", "));
     }
     if let Some(best) = found.copies.first().filter(|_| found.refusal.is_empty()) {
         if found.put_back.contains(&best.node) {
@@ -211,8 +215,8 @@ fn print_shard(shard: u32, found: &RecoverShardReply, topology: &Topology) {
         } else if found.damaged.contains(&best.node) {
             let lost = if best.is_checkpoint_alone() { "all" } else { "the end" };
             say!(
-                "The shard would go on from the first copy above, which has lost {lost} of its log. Lost would be all that \
-                 was written after {}.",
+                "The shard would be reseeded from the first replica above, which has lost {lost} of its log. \
+                 Everything written after {} would be lost.",
                 time(best.last_entry_ms)
             );
         } else {
@@ -228,11 +232,16 @@ fn print_shard(shard: u32, found: &RecoverShardReply, topology: &Topology) {
     if found.restore_epoch > 0 && !found.copies.is_empty() {
         say!("If `holdfast backup log` reaches further: holdfast recover {shard} --from-backups");
     } else if found.restore_epoch > 0 {
-        let left =
-            if found.damaged.is_empty() { "no whole copy is" } else { "only damaged copies are" };
+        let left = if found.damaged.is_empty() {
+            "no complete replica is"
+        } else {
+            "only damaged replicas are"
+        };
         say!(
-            "{left} left: shard {shard} would go on from its last backup and the archived log. Lost would be what \
-             was not archived: everything, if `holdfast backup list` and `backup log` show nothing. If a node was only started on the wrong folder, start it on the right one instead."
+            "{left} left: shard {shard} would be restored from its last backup and the archived log. \
+             Whatever was not archived would be lost: everything, if `holdfast backup list` and `backup log` \
+             show nothing. If a node was only started on the wrong data directory, start it on the right one \
+             instead."
         );
     }
 }
@@ -244,19 +253,20 @@ fn loss(shard: u32, best: &ShardCopy, newest_index: u64) -> String {
         missing => format!("at least {missing} log entries are known of"),
     };
     format!(
-        "lost would be what only those had, written after {}: {known}. All others of shard {shard} go on \
-         from the first copy above.",
+        "what only those had would be lost, written after {}: {known}. The rest of shard {shard} is reseeded \
+         from the first replica above.",
         time(best.last_entry_ms)
     )
 }
 
-const PUT_BACK: &str = "The shard would go on from the first copy above. Its folder is in an earlier state than it once was: \
-    all that was written since would be lost. If the right folder exists, start the node on that one instead. `holdfast backup \
-    log` says whether the backups reach further; on empty folders the shard can go on from those.";
+const PUT_BACK: &str = "The shard would be reseeded from the first replica above. Its data directory is in an earlier state than it \
+ once was: everything written since would be lost. If the right directory exists, start the node on that one \
+ instead. `holdfast backup log` says whether the backups reach further; with empty data directories the \
+ shard can be restored from those.";
 
-const MISSED_MOVES: &str = "Slots have moved since about then. If this copy has missed that, keys of any age are lost: it lacks \
-    those of the slots that the shard has got, and drops those of the slots that it has given away. `holdfast restore` has \
-    them; to keep what the copy has, stop its node and copy its folder first.";
+const MISSED_MOVES: &str = "Slots have moved since about then. If this replica has missed that, keys of any age are lost: it lacks \
+ those of the slots that the shard has gained, and drops those of the slots that it has given away. \
+ `holdfast restore` has them; to keep what the replica has, stop its node and copy its data directory first.";
 
 /// A move carries old keys in new log entries.
 fn may_have_missed_moves(shard: u32, best: &ShardCopy, topology: &Topology) -> bool {
@@ -294,12 +304,12 @@ fn shard_json(shard: u32, found: &RecoverShardReply, topology: &Topology) -> ser
 
 // ----- the sentinels --------------------------------------------------------------------------
 
-const ALL_LOST: &str = "The nodes know more than that: the folders of all sentinels were lost, or put back from old copies.\n\
-    Shards, nodes and settings can be taken from the nodes. Users, operators, credentials and events stay as the sentinels\n\
-    have them now: on empty folders, none but the password of their configuration.";
+const ALL_LOST: &str = "The nodes know more than that: the data directories of all sentinels were lost, or restored from old snapshots.\n\
+ Shards, nodes and settings can be taken from the nodes. Users, operators, credentials and events stay as the sentinels\n\
+ have them now: with empty data directories, none but the password of their configuration.";
 
-const LOST_NODES: &str = "A node that is named with --lost must never start on its folder again. With two copies it may have gone on\n\
-    alone: what it has acknowledged since is lost.";
+const LOST_NODES: &str = "A node that is named with --lost must never start on its data directory again. With two replicas it may have continued\n\
+ alone: what it has acknowledged since is lost.";
 
 /// What the sentinels say, by address.
 type Asked = Vec<(String, Option<SentinelIntroduction>)>;
@@ -340,8 +350,8 @@ async fn recover_sentinels(args: &RecoverArgs, cluster: &ClusterArgs) -> anyhow:
     let (addr, order) = order.map_err(anyhow::Error::msg)?;
     match done {
         _ if cluster.json => {}
-        true if order.from_nodes => say!("the sentinels go on from what the nodes know"),
-        true => say!("the group is founded anew from {addr}; the others join it when they start"),
+        true if order.from_nodes => say!("the sentinels are reseeded from what the nodes know"),
+        true => say!("the group is reseeded from {addr}; the others join it when they start"),
         false => {
             say!("\nNothing was done yet. To go on: holdfast recover sentinels --yes sentinels")
         }
@@ -364,8 +374,9 @@ fn order_for_sentinels(
         };
         if answers().filter(|(_, said)| is_apart(said)).count() > asked.len() / 2 {
             return Err(format!(
-                "{addr} has founded a group of its own, and most sentinels have another: nothing is to be recovered from it. \
-                 Give it the [[members]] of the others, and start it on an empty folder"
+                "{addr} has bootstrapped a group of its own, and most sentinels have another: nothing can be \
+                 recovered from it. Give it the [[members]] of the others, and start it on an empty data \
+                 directory"
             ));
         }
         let lost = lost.to_vec();
@@ -394,7 +405,8 @@ fn best_sentinel(asked: &Asked, lost: &[String]) -> Result<(String, u64), String
             |other: &SentinelIntroduction| are_two_foundings(said.founded_ms, other.founded_ms);
         if let Some((other, _)) = members.iter().find(|(_, other)| is_other(other)) {
             return Err(format!(
-                "the folders of {addr} and {other} are of two foundings: start the one that is not to hold on an empty folder"
+                "the data directories of {addr} and {other} are from different bootstraps: start the one to \
+                 be discarded on an empty data directory"
             ));
         }
     }
@@ -491,7 +503,7 @@ mod tests {
             Some(SentinelIntroduction { founded_ms, sentinel, leader, forgotten_shards, ..said })
         };
         let apart = asked([of(9, 1, 1, 2), of(5, 2, 3, 0), of(5, 3, 3, 0)]);
-        assert!(order_for_sentinels(&apart, &[]).unwrap_err().starts_with("a:1 has founded"));
+        assert!(order_for_sentinels(&apart, &[]).unwrap_err().starts_with("a:1 has bootstrapped"));
         let together = asked([of(9, 1, 1, 2), of(9, 2, 1, 0), of(5, 3, 0, 0)]);
         assert!(order_for_sentinels(&together, &[]).is_ok_and(|(_, order)| order.from_nodes));
     }

@@ -48,8 +48,8 @@ pub(crate) struct RestoreArgs {
     /// With `--only`: those that are there are replaced too.
     #[arg(long, requires = "only")]
     overwrite: bool,
-    /// Put it in the place of everything that the cluster has now. That is stored as a backup first. Takes the
-    /// beginning of the cluster's id, as `status` shows it, for a confirmation.
+    /// Replace all data in the cluster, which is backed up first. As confirmation, takes the
+    /// beginning of the cluster's id, as `status` shows it.
     #[arg(long, value_name = "CLUSTER-ID", conflicts_with = "only")]
     replace: Option<String>,
     /// Only keys and functions: a new cluster keeps its own users, settings and certificate.
@@ -79,7 +79,7 @@ pub(super) async fn run(args: &RestoreArgs, cluster: &ClusterArgs) -> anyhow::Re
         }
         return report.check();
     }
-    let spec = topology.spec.context("the cluster is not founded yet")?;
+    let spec = topology.spec.context("the cluster is not bootstrapped yet")?;
     let settings = ClusterSettings::of(&spec);
     ensure!(
         settings.proto_max_bulk_len >= load::VALUE_BYTES_MAX,

@@ -19,7 +19,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(30);
 
 #[derive(clap::Subcommand)]
 pub(crate) enum ShardCommand {
-    /// Found further shards and give them their part of the data.
+    /// Add shards and move their share of the slots to them.
     Add {
         /// How many.
         #[arg(long, default_value_t = 1)]
@@ -51,15 +51,15 @@ pub(crate) enum ShardCommand {
         /// As the dry run has printed it.
         #[arg(value_parser = plan_id)]
         plan: u64,
-        /// End when the resharding has begun, not when it is done.
+        /// Return when the resharding has begun, not when it is done.
         #[arg(long)]
         no_wait: bool,
     },
-    /// Show how the resharding goes, until it ends. Exit code 1: it was aborted.
+    /// Show the progress of the resharding until it ends. Exit code 1: it was aborted.
     Watch,
     /// Move no further slots for now.
     Pause,
-    /// Go on after a pause.
+    /// Resume a paused resharding.
     Resume,
     /// Change how fast slots move.
     Throttle {
@@ -73,13 +73,13 @@ pub(crate) enum ShardCommand {
 
 #[derive(clap::Args)]
 pub(crate) struct How {
-    /// Only say what would happen, and what is in the way.
+    /// Only show what would happen, and what prevents it.
     #[arg(long)]
     dry_run: bool,
     /// Bytes per second at most, such as `20mb`; 0: no limit.
     #[arg(long, value_parser = rate, default_value = "0")]
     rate: u64,
-    /// End when the resharding has begun, not when it is done.
+    /// Return when the resharding has begun, not when it is done.
     #[arg(long)]
     no_wait: bool,
 }

@@ -9,13 +9,13 @@ use std::collections::BTreeMap;
 use std::io::IsTerminal as _;
 use std::time::{Duration, Instant};
 
-/// Show which commands take the time, again and again.
+/// Show which commands take the most time, refreshing periodically.
 #[derive(clap::Args)]
 pub(crate) struct TopArgs {
-    /// Seconds between two looks.
+    /// Seconds between refreshes.
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u64).range(1..=3600))]
     every: u64,
-    /// End after so many looks [default: never].
+    /// Exit after this many refreshes [default: never].
     #[arg(long, short = 'n')]
     count: Option<u64>,
     /// Commands shown.

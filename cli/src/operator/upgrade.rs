@@ -23,7 +23,7 @@ const LOOK_PAUSE: Duration = Duration::from_millis(100);
 
 /// Restart all processes one at a time, so that they run the program that is installed now.
 ///
-/// It goes on only while the cluster is whole, and stops at the first process that does not come back.
+/// It proceeds only while the cluster is healthy, and stops at the first process that does not come back.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  cargo build --release && holdfast upgrade\n  \
     holdfast upgrade --restart 'ssh $NAME systemctl restart holdfast-$ROLE@$NUMBER'")]
@@ -81,7 +81,7 @@ pub(super) async fn run(args: &UpgradeArgs, cluster: &ClusterArgs) -> anyhow::Re
     let names: Vec<&str> = processes.iter().map(|process| process.name.as_str()).collect();
     match cluster.json {
         true => say!("{}", serde_json::json!({ "restarted": names })),
-        false => say!("the cluster is whole"),
+        false => say!("the cluster is healthy"),
     }
     Ok(())
 }

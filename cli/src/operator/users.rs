@@ -11,7 +11,7 @@ use holdfast_sentinel::{input, reports};
 pub(crate) enum UsersCommand {
     /// Show all users and what they may do.
     List,
-    /// Say what a user may do, who may be a new one: `users set app '~app:* &app:* +@all -@dangerous'`.
+    /// Create a user or set its ACL rules: `users set app '~app:* &app:* +@all -@dangerous'`.
     ///
     /// The rules are those of ACL SETUSER and replace the ones before. Passwords stay; `holdfast auth rotate` gives a
     /// new user its first one.
@@ -20,7 +20,7 @@ pub(crate) enum UsersCommand {
         /// Keys, channels, commands and categories, as one argument.
         #[arg(allow_hyphen_values = true)]
         rules: String,
-        /// Let nobody connect as this user for now.
+        /// Disable the user.
         #[arg(long)]
         off: bool,
     },

@@ -80,7 +80,7 @@ impl Layout {
         } else if was_used(&args.data_dir) {
             // A new secret would replace the last copies of the one that the sentinels' data are encrypted with.
             bail!(
-                "{} is missing, but its folder has a cluster's files: put it back, or choose another --data-dir",
+                "{} is missing, but its directory has a cluster's files: restore it, or choose another --data-dir",
                 path.display()
             );
         } else {

@@ -34,13 +34,13 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 /// Start a whole cluster on this machine and print its URI.
 #[derive(clap::Args, Debug, Clone)]
 pub(crate) struct UpArgs {
-    /// Where the cluster keeps everything. A second `up` with the same folder continues with it.
+    /// Where the cluster keeps everything. A second `up` with the same directory continues with it.
     #[arg(long, default_value = "holdfast-data")]
     pub(crate) data_dir: PathBuf,
     /// How many shards [default: 1].
     #[arg(long)]
     pub(crate) shards: Option<u32>,
-    /// How many copies of each shard's data [default: 3].
+    /// Replicas of each shard, the primary included [default: 3].
     #[arg(long)]
     pub(crate) replicas: Option<u32>,
     /// How many storage nodes [default: as many as replicas].
@@ -70,7 +70,7 @@ pub(crate) struct UpArgs {
     /// The password of user `default` [default: a generated one].
     #[arg(long, env = "HOLDFAST_PASSWORD", hide_env_values = true)]
     pub(crate) password: Option<String>,
-    /// Where backups go: `file:///folder` or `s3://bucket/prefix` [default: `backups` in --backup-dir].
+    /// Where backups go: `file:///directory` or `s3://bucket/prefix` [default: `backups` in --backup-dir].
     #[arg(long, value_name = "URL")]
     pub(crate) backup_store: Option<String>,
     /// Where backups and their key are kept, so that they outlive the data directory, which has links to both
@@ -89,7 +89,7 @@ pub(crate) struct UpArgs {
     /// Mutual TLS between the processes: off, accept or require.
     #[arg(long, env = "HOLDFAST_INTERNAL_TLS", default_value = "require", value_name = "MODE")]
     pub(crate) internal_tls: Mode,
-    /// Carry requests and the log over TCP, as between machines, instead of Unix sockets in the data folder.
+    /// Carry requests and the log over TCP, as between machines, instead of Unix sockets in the data directory.
     #[arg(long, env = "HOLDFAST_TCP_ONLY")]
     pub(crate) tcp_only: bool,
     /// Do not redraw a status line.
@@ -153,7 +153,7 @@ pub(crate) fn run(args: &UpArgs) -> anyhow::Result<()> {
     args.shape()?;
     std::fs::create_dir_all(&args.data_dir)
         .with_context(|| format!("create {}", args.data_dir.display()))?;
-    let data_dir = args.data_dir.canonicalize().context("find the data folder")?;
+    let data_dir = args.data_dir.canonicalize().context("find the data directory")?;
     // An empty one is a variable that was not set, not the wish to let everybody in.
     let password = args.password.clone().filter(|password| !password.is_empty());
     let persistence = args.persistence.clone().filter(|mode| !mode.is_empty());
@@ -182,7 +182,8 @@ pub(crate) fn run(args: &UpArgs) -> anyhow::Result<()> {
     if !tls.join(SERVER_CERT).try_exists()? {
         if tls.join(CA_CERT).exists() && layout::was_used(&data_dir) {
             bail!(
-                "{} has no {SERVER_CERT}: put it back, or remove the folder to get a new authority, which clients do not trust yet",
+                "{} has no {SERVER_CERT}: restore it, or remove the directory to get a new authority, which \
+                 clients do not trust yet",
                 tls.display()
             );
         }
@@ -198,7 +199,7 @@ pub(crate) fn run(args: &UpArgs) -> anyhow::Result<()> {
     }
     if let Some(original) = &original {
         backup_dir::detach(&data_dir, original)
-            .context("part this copy from the original's backups")?;
+            .context("detach this copy from the original's backups")?;
     }
     if !args.no_backups {
         prepare_backups(&args, &layout)?;
@@ -243,10 +244,12 @@ fn prepare_backups(args: &UpArgs, layout: &Layout) -> anyhow::Result<()> {
         Ok(()) => {}
         // An existing cluster must start.
         Err(error) if was_used => status_line::show(format_args!(
-            "holdfast: backups stay in the data directory and would be lost with it; name another place with --backup-dir ({error:#})\n"
+            "holdfast: backups stay in the data directory and would be lost with it; name another location with --backup-dir ({error:#})\n\
+             "
         )),
         Err(error) => {
-            return Err(error).context("no place for backups: give --backup-dir or --no-backups");
+            return Err(error)
+                .context("no location for backups: give --backup-dir or --no-backups");
         }
     }
     let key_file = layout.backup(data_dir).key_file;

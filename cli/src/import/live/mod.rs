@@ -224,7 +224,7 @@ impl Live {
                 anyhow!("the source did {name}, which this cluster does not know")
             }
             Refused::Anew(name) => {
-                anyhow!("the source did {name}: begin the import again, it fetches everything anew")
+                anyhow!("the source did {name}: begin the import again, it does a full resync")
             }
         })
     }

@@ -16,7 +16,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(60);
 
 #[derive(clap::Args)]
 pub(crate) struct CreateArgs {
-    /// Refuse if so many backups that were asked for are in the store: nothing removes those by itself.
+    /// Refuse if the store has this many manual backups: they are never pruned automatically.
     #[arg(long, value_name = "COUNT", default_value_t = 30)]
     limit: usize,
 }

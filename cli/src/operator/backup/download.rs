@@ -60,7 +60,7 @@ pub(crate) async fn to_nameless_file(source: &Source, state: &State) -> anyhow::
         file.rewind()?;
         anyhow::Ok(file)
     };
-    tokio::task::spawn_blocking(written).await?.context("write it to the working folder")
+    tokio::task::spawn_blocking(written).await?.context("write it to the working directory")
 }
 
 /// A backup's own name, or that of a moment.

@@ -115,7 +115,7 @@ pub(super) async fn pin(
     } else if pinned {
         say!("backup {id} stays until it is deleted");
     } else {
-        say!("backup {id} goes when it has had its time");
+        say!("backup {id} expires under the retention policy");
     }
     Ok(())
 }

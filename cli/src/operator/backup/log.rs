@@ -30,7 +30,7 @@ pub(crate) struct LogArgs {
     /// Not after this time.
     #[arg(long, value_name = "TIME")]
     until: Option<String>,
-    /// The last so many.
+    /// Show at most this many, the newest ones.
     #[arg(long, default_value_t = 100)]
     limit: usize,
     #[command(flatten)]
@@ -67,11 +67,8 @@ pub(super) async fn run(args: &LogArgs, cluster: &ClusterArgs) -> anyhow::Result
     }
     // The first entries of a log have no time.
     for span in spans.iter().filter(|span| span.until_ms > 0) {
-        let from = if span.from_ms == 0 {
-            "the founding".to_owned()
-        } else {
-            args.zone.show(span.from_ms)
-        };
+        let from =
+            if span.from_ms == 0 { "bootstrap".to_owned() } else { args.zone.show(span.from_ms) };
         let until = args.zone.show(span.until_ms);
         say!("any moment from {from} to {until} can be restored");
     }

@@ -45,9 +45,9 @@ pub(crate) enum BackupCommand {
         #[command(flatten)]
         store: StoreArgs,
     },
-    /// Show which moments can be restored, and find the mistake that came after one.
+    /// Show which points in time can be restored, and search the archived log for commands.
     Log(log::LogArgs),
-    /// Read a backup, or all that leads to a moment, to its end as a restore does, and change nothing.
+    /// Read a backup, or all that a point-in-time restore needs, as a restore does, and change nothing.
     Verify {
         /// Which one [default: the newest].
         backup: Option<String>,
@@ -65,7 +65,7 @@ pub(crate) enum BackupCommand {
     },
     /// See whether all objects of all backups are in the store, with their sizes.
     Check(StoreArgs),
-    /// Remove backups and archived log that have had their time now, not only after the next backup.
+    /// Remove expired backups and archived log now, instead of after the next backup.
     Prune {
         /// Also remove the log up to this backup: of earlier moments only backups can be restored then.
         #[arg(long, value_name = "BACKUP")]
@@ -88,13 +88,13 @@ pub(crate) enum BackupCommand {
         #[command(flatten)]
         store: StoreArgs,
     },
-    /// Let a backup go when it has had its time.
+    /// Let a backup expire under the retention policy again.
     Unpin {
         backup: String,
         #[command(flatten)]
         store: StoreArgs,
     },
-    /// Show or change when backups are made without being asked for, and how long they are kept.
+    /// Show or change the schedule and retention of automatic backups.
     Schedule(schedule::ScheduleArgs),
     /// The keys that backups are encrypted with.
     #[command(subcommand)]

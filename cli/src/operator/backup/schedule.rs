@@ -19,13 +19,13 @@ use std::collections::BTreeMap;
 pub(crate) struct ScheduleArgs {
     /// An hour of each day and a time zone, like '01:00 Europe/Berlin'; 'off' for none.
     schedule: Option<String>,
-    /// Keep those of so many days …
+    /// Keep all backups of this many days …
     #[arg(long, value_name = "COUNT")]
     keep_days: Option<u64>,
-    /// … and the first one of so many weeks …
+    /// … and the first one of each week for this many weeks …
     #[arg(long, value_name = "COUNT")]
     keep_weeks: Option<u64>,
-    /// … and months.
+    /// … and of each month for this many months.
     #[arg(long, value_name = "COUNT")]
     keep_months: Option<u64>,
 }
@@ -97,7 +97,7 @@ pub(super) async fn prune(
 async fn show(access: &ClusterAccess, cluster: &ClusterArgs) -> anyhow::Result<()> {
     let status = access.status().await?;
     let spec = status.topology.and_then(|topology| topology.spec);
-    let settings = ClusterSettings::of(&spec.context("the cluster is not founded yet")?);
+    let settings = ClusterSettings::of(&spec.context("the cluster is not bootstrapped yet")?);
     let schedule = settings.backup_schedule.to_string();
     let (days, weeks, months) =
         (settings.backup_keep_days, settings.backup_keep_weeks, settings.backup_keep_months);

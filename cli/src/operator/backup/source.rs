@@ -12,7 +12,7 @@ use tokio::runtime::Handle;
 /// Which store to use.
 #[derive(clap::Args, Clone, Debug, Default)]
 pub(crate) struct StoreArgs {
-    /// Where the backups are: `file:///folder` or `s3://bucket/prefix` [default: the cluster's store].
+    /// Where the backups are: `file:///directory` or `s3://bucket/prefix` [default: the cluster's store].
     #[arg(long, value_name = "URL")]
     from: Option<String>,
     /// The keys of the backups there [default: the cluster's].
@@ -155,16 +155,16 @@ impl Source {
             };
             if let Some(later) = finished.iter().rfind(is_later) {
                 bail!(
-                    "backup {} has the latest date, but the logs had come further in {}: the clocks were wrong, or the cluster \
-                     was put back. Name the one that you want",
+                    "backup {} has the latest date, but the logs had come further in {}: the clocks were \
+                     wrong, or the cluster was restored from a disk snapshot. Name the one that you want",
                     later.id,
                     newest.id
                 );
             }
             if let Some(other) = finished.iter().rfind(|other| other.is_foreign_to(newest)) {
                 eprintln!(
-                    "holdfast: the cluster was founded more than once with this id. Backup {} is the newest; the last one of \
-                     another founding is {}",
+                    "holdfast: the cluster was bootstrapped more than once with this id. Backup {} is the \
+                     newest; the last one from another bootstrap is {}",
                     newest.id, other.id
                 );
             }

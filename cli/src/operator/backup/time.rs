@@ -5,7 +5,7 @@ use anyhow::Context;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
-/// In whose time moments are given and shown.
+/// Time zone for input and output.
 #[derive(clap::Args, Clone, Debug)]
 pub(crate) struct ZoneArgs {
     /// The time zone of what is given and shown, like `Europe/Berlin` [default: UTC].

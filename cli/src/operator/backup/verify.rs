@@ -20,7 +20,7 @@ pub(super) async fn verify(
     if cluster.json {
         say!("{}", serde_json::json!({ "state": name, "keys": keys, "whole": true }));
     } else {
-        say!("{name}: whole, {} keys, from {way}", HumanCount(keys));
+        say!("{name}: intact, {} keys, from {way}", HumanCount(keys));
     }
     Ok(())
 }
