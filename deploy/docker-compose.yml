@@ -5,7 +5,7 @@
 #   docker compose run --rm cli status
 #
 # Works with `docker compose` and with `docker-compose` 1.29. Variables (environment or .env):
-# - Read when the cluster is founded, and to stay as they were: HOLDFAST_HOST (what clients call this machine),
+# - Read when the cluster is bootstrapped, and to stay as they were: HOLDFAST_HOST (what clients call this machine),
 #   HOLDFAST_PORT_1, HOLDFAST_PORT_2, HOLDFAST_SHARDS, HOLDFAST_PERSISTENCE, HOLDFAST_PASSWORD (default: generated),
 #   HOLDFAST_INIT_FLAGS (more flags of `holdfast init`, with --backup-store=URL or --no-backups among them;
 #   default: --backup-store=file:///backups).

@@ -129,7 +129,7 @@ pub enum TransferError {
     /// Too far behind, not heard recently, or in need of a snapshot.
     #[error("{to} is not ready: {why}")]
     NotReady { to: RaftId, why: &'static str },
-    #[error("a hand-over is in progress")]
+    #[error("a leadership transfer is in progress")]
     InProgress,
     #[error("a membership change is pending")]
     MembershipPending,

@@ -332,7 +332,7 @@ impl Replica {
         if let Some(transfer) = &self.transfer
             && now >= transfer.abort_at
         {
-            tracing::info!(shard = %self.cfg.shard, to = %transfer.to, "hand-over timed out");
+            tracing::info!(shard = %self.cfg.shard, to = %transfer.to, "leadership transfer timed out");
             self.raw.raft.abort_leader_transfer();
             (self.transfer, self.transfer_failed_at) = (None, Some(now));
         }
@@ -718,7 +718,7 @@ fn check_config(cfg: &ReplicaConfig) -> Result<(), OpenError> {
     }
     let founding = &cfg.founding_voters;
     if !founding.is_empty() && !founding.contains(&cfg.raft_id) {
-        return Err(OpenError::Config("not among the founding voters"));
+        return Err(OpenError::Config("not among the initial voters"));
     }
     Ok(())
 }

@@ -722,7 +722,7 @@ async fn receive_messages(
 
 fn check_founding(shared: &Shared, peers: Founding) -> io::Result<()> {
     if peers.differs_from(Founding(shared.founding.load(Ordering::Relaxed))) {
-        return Err(invalid("of another founding of the cluster"));
+        return Err(invalid("from another bootstrap of the cluster"));
     }
     Ok(())
 }

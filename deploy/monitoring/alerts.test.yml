@@ -3,7 +3,7 @@ rule_files: [alerts.yml]
 evaluation_interval: 5s
 tests:
   - interval: 5s
-    name: a shard loses its primary, then a copy
+    name: a shard loses its primary, then a replica
     input_series:
       - { series: 'holdfast_sentinel_shard_primary{shard="1",instance="s1"}', values: "2x10 0x200" }
       - { series: 'holdfast_sentinel_shard_primary{shard="2",instance="s1"}', values: "1x210" }
@@ -25,13 +25,13 @@ tests:
         alertname: HoldfastTooFewCopies
         exp_alerts:
           - exp_labels: { severity: page, shard: "1" }
-            exp_annotations: { summary: "shard 1 has 2 copies, fewer than it should have" }
+            exp_annotations: { summary: "shard 1 has 2 replicas, fewer than it should have" }
       - { eval_time: 5m, alertname: HoldfastNoSpareNode, exp_alerts: [] }
       - eval_time: 7m
         alertname: HoldfastNoSpareNode
         exp_alerts:
           - exp_labels: { severity: ticket }
-            exp_annotations: { summary: "a node is down, and no other can take its place" }
+            exp_annotations: { summary: "a node is down, and no other can replace it" }
 
   - interval: 1m
     name: memory, clients and disks run out
@@ -84,7 +84,7 @@ tests:
         alertname: HoldfastEvictions
         exp_alerts:
           - exp_labels: { severity: ticket, shard: "1" }
-            exp_annotations: { summary: "shard 1 gives up 200 keys a second for want of memory" }
+            exp_annotations: { summary: "shard 1 evicts 200 keys a second" }
       - eval_time: 30m
         alertname: HoldfastDiskNearlyFull
         exp_alerts:
@@ -123,7 +123,7 @@ tests:
         alertname: HoldfastReplicaLag
         exp_alerts:
           - exp_labels: { severity: ticket, shard: "1", node: "3" }
-            exp_annotations: { summary: "shard 1: the copy on node 3 does not keep up" }
+            exp_annotations: { summary: "shard 1: the replica on node 3 does not keep up" }
       - eval_time: 60m
         alertname: HoldfastSlowCommands
         exp_alerts:

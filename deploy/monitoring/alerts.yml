@@ -14,13 +14,13 @@ groups:
         for: 5m
         labels: { severity: page }
         annotations:
-          summary: "shard {{ $labels.shard }} has {{ $value }} copies, fewer than it should have"
+          summary: "shard {{ $labels.shard }} has {{ $value }} replicas, fewer than it should have"
       - alert: HoldfastNoSpareNode
         expr: min(holdfast_sentinel_node_up) == 0 and max(holdfast_spare_nodes) == 0
         for: 5m
         labels: { severity: ticket }
         annotations:
-          summary: "a node is down, and no other can take its place"
+          summary: "a node is down, and no other can replace it"
       - alert: RedisDown
         expr: up{job="holdfast"} == 0
         for: 1m
@@ -64,13 +64,13 @@ groups:
         for: 1m
         labels: { severity: ticket }
         annotations:
-          summary: "shard {{ $labels.shard }}: the copy on node {{ $labels.node }} does not keep up"
+          summary: "shard {{ $labels.shard }}: the replica on node {{ $labels.node }} does not keep up"
       - alert: HoldfastEvictions
         expr: max by (shard) (rate(redis_evicted_keys_total[5m])) > 100
         for: 10m
         labels: { severity: ticket }
         annotations:
-          summary: "shard {{ $labels.shard }} gives up {{ $value | humanize }} keys a second for want of memory"
+          summary: "shard {{ $labels.shard }} evicts {{ $value | humanize }} keys a second"
       - alert: HoldfastSlowCommands
         expr: max by (shard) (increase(redis_slowlog_last_id[1d])) > 1000
         labels: { severity: ticket }

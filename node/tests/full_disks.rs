@@ -232,7 +232,7 @@ fn a_follower_whose_checkpoints_do_not_fit_stays_behind_until_it_is_needed() {
     write(40);
     // Each try at a checkpoint takes some for a moment; what the log has taken would not come back.
     wait_until("room to be left", Duration::from_secs(10), || left() > 8 * MIB as u64);
-    assert!(!cluster.log(small).contains("the reserve is used"));
+    assert!(!cluster.log(small).contains("reserved space is released"));
     cluster.kill(other);
     disks.empty(small as usize - 1);
     write(1);

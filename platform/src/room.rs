@@ -152,7 +152,7 @@ impl Room {
         if *reserve < wanted && left >= 2 * (self.short_below + wanted) {
             match put_aside(&self.folder.join(RESERVE_FILE), wanted) {
                 Ok(()) => *reserve = wanted,
-                Err(error) => tracing::debug!(%error, "no room is put aside"),
+                Err(error) => tracing::debug!(%error, "no disk space is reserved"),
             }
         }
     }
@@ -168,7 +168,7 @@ impl Room {
         if self.is_replaced() {
             let folder = self.folder.display();
             tracing::error!(
-                "{folder} is another folder than at the start; the process ends, and can be started on it"
+                "{folder} is not the same directory as at startup; the process exits, and can be started on it"
             );
             std::process::exit(1);
         }
@@ -196,7 +196,7 @@ impl Room {
             if short {
                 tracing::warn!(%folder, left, "the disk is nearly full");
             } else {
-                tracing::info!(%folder, left, "the disk has room again");
+                tracing::info!(%folder, left, "the disk has free space again");
             }
         }
     }
@@ -292,7 +292,7 @@ impl Room {
         let cut = file.and_then(|file| file.set_len(rest));
         // A file that is gone holds nothing back.
         *reserve = if cut.is_ok() { rest } else { 0 };
-        tracing::warn!(left = *reserve, "the disk is full, the reserve is used");
+        tracing::warn!(left = *reserve, "the disk is full, reserved space is released");
         cut.is_ok()
     }
 }
@@ -376,7 +376,7 @@ pub fn insist<T>(path: &Path, mut write: impl FnMut() -> io::Result<T>) -> io::R
             result => {
                 if WAITS.load(Ordering::Relaxed) && result.is_ok() {
                     WAITS.store(false, Ordering::Relaxed);
-                    tracing::info!("there is room on the disk again");
+                    tracing::info!("there is free space on the disk again");
                 }
                 return result;
             }
@@ -398,7 +398,7 @@ fn draw_on_reserve(path: &Path) -> bool {
 
 fn wait_for_room(path: &Path) {
     if !WAITS.swap(true, Ordering::Relaxed) {
-        tracing::error!(path = %path.display(), "no space left on device: waiting for room");
+        tracing::error!(path = %path.display(), "no space left on device: waiting for free space");
     }
     thread::sleep(AGAIN);
 }

@@ -147,7 +147,7 @@ fn write_stats(page: &mut Page, stats: &Stats) {
         .is(stats.requests_held);
     page.counter("holdfast_proxy_requests_resent_total", "Requests sent again after a failover.")
         .is(stats.requests_resent);
-    page.counter("holdfast_proxy_snapshot_retries_total", "Reads over several shards begun anew.")
+    page.counter("holdfast_proxy_snapshot_retries_total", "Multi-shard reads that were retried.")
         .is(stats.snapshot_retries);
     page.counter(
         "holdfast_proxy_requests_failed_total",

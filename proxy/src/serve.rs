@@ -178,7 +178,8 @@ async fn serve(config: Config) -> anyhow::Result<()> {
         _ = interrupt.recv() => {}
         // Its ids, lanes and terms, and what its clients watch or have cached, mean nothing there. Nothing can be drained.
         () = superseded.notified() => anyhow::bail!(
-            "sentinels and nodes are of another founding of the cluster than when this proxy started: it ends, and can be started again"
+            "sentinels and nodes are from another bootstrap of the cluster than when this proxy started: it \
+             exits, and can be started again"
         ),
     }
     tracing::info!("draining");

@@ -102,7 +102,7 @@ function Credentials({ cluster, answer, users = [], changed }) {
   });
   const remove = (credential) => ask({
     title: `Delete ${credential.name}`,
-    text: 'Nobody gets in with it any more. Who is connected stays connected.',
+    text: 'The credential is revoked. Connected clients stay connected.',
     action: 'Delete',
     danger: true,
     run: async () => {
@@ -147,7 +147,7 @@ function Operators({ cluster }) {
   });
   const remove = (operator) => ask({
     title: `Delete ${operator.name}`,
-    text: operator.name === cluster.me.name ? 'This is you: you will be signed out.' : 'The token opens nothing any more.',
+    text: operator.name === cluster.me.name ? 'This is you: you will be signed out.' : 'The token is revoked.',
     action: 'Delete',
     danger: true,
     run: async () => {

@@ -44,7 +44,7 @@ export function BigKeys({ cluster }) {
   if (!may(cluster.me, 'dba-operator')) return null;
   return html`
     <${Section} title="Largest keys" aside=${html`<button onClick=${() => setRunning(!running)}>${running ? 'Stop' : 'Search'}</button>`}>
-      ${!found && html`<p class="quiet">A search looks at every key, some hundred at a time. Clients go on meanwhile.</p>`}
+      ${!found && html`<p class="quiet">A search looks at every key, some hundred at a time. Clients are not blocked.</p>`}
       ${found?.error && html`<p class="notice bad" role="alert">${found.error}</p>`}
       ${found?.largest && html`
         <${Rows} rows=${found.largest} id=${id} empty="No key." columns=${[

@@ -11,7 +11,7 @@ function begin(cluster) {
   const orders = [['rebalance', 'Even out the data'], [{ add: 1 }, 'Add a shard'], ...removals];
   ask({
     title: 'Move slots',
-    text: 'Clients go on meanwhile. Keys that share no {tag} may end up on different shards, and one transaction or script cannot use both then.',
+    text: 'Clients are not blocked. Keys that share no {tag} may end up on different shards, and one transaction or script cannot use both then.',
     fields: [
       { name: 'order', label: 'What for', options: orders.map(([, text], at) => [at, text]) },
       { name: 'rate', label: 'MiB per second at most', type: 'number', required: false, help: 'Empty: no limit.' },

@@ -99,7 +99,7 @@ pub(crate) async fn run(sentinel: Arc<Sentinel>) {
         match tokio::task::spawn_blocking(move || save(&folder, &now).map(|()| now)).await {
             Ok(Ok(now)) => saved = now,
             Ok(Err(error)) => {
-                tracing::debug!(%error, "the ages of the nodes' folders are not saved")
+                tracing::debug!(%error, "the generations of the nodes' data directories are not saved")
             }
             Err(_) => return,
         }

@@ -219,7 +219,7 @@ async fn carry_out(sentinel: &Sentinel, order: &Order) -> Result<Answer, Status>
     match &order.task {
         Task::Shard { backup, shard, primary, min_index } => {
             if sentinel.observer().view().has_missed_moves(*shard) {
-                let text = "it runs on data folders from before its slots moved";
+                let text = "it runs on data directories from before its slots moved";
                 return Err(Status::failed_precondition(text));
             }
             let min_index = match min_index {

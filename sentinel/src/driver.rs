@@ -187,7 +187,7 @@ impl Driver {
         loop {
             match &mut self.part {
                 Part::Outside(_) => {
-                    if !must(self.enter(), "find a place among the sentinels") {
+                    if !must(self.enter(), "join the sentinels' group") {
                         return;
                     }
                 }
@@ -217,7 +217,10 @@ impl Driver {
                 }
             }
             Effect::Publish(state) => {
-                must(self.folder.note_founding(state.metadata.founded_ms()), "note the founding");
+                must(
+                    self.folder.note_founding(state.metadata.founded_ms()),
+                    "record the bootstrap",
+                );
                 self.published.send_replace(state);
             }
             // Whoever asked may have gone away.
@@ -226,7 +229,7 @@ impl Driver {
                 let founded_ms = self.folder.founded_ms();
                 self.peers.introduce(&v1::SentinelIntroduction { founded_ms, ..own });
             }
-            Effect::Lost(reason) => must(self.leave(&reason), "give up the metadata log"),
+            Effect::Lost(reason) => must(self.leave(&reason), "discard the metadata log"),
             // Not as for a disk that fails: a supervisor is to try again, since the secret may have been corrected.
             Effect::Fail(reason) => {
                 tracing::error!("cannot {reason}; the process ends");
@@ -301,17 +304,17 @@ impl Driver {
             return Err(format!("this sentinel is not member {raft_id}"));
         }
         let own = new_raft_id(self.own, random::number());
-        tracing::warn!(former = %raft_id, now = %own, "the sentinels' group is founded anew");
+        tracing::warn!(former = %raft_id, now = %own, "the sentinels' group is reseeded");
         // The former member says nothing more.
         self.part = Part::Outside(entrance(self.own, &self.sentinels, &self.folder, &self.disk));
-        must(self.disk.found_anew(own, heard, now().unix_ms), "found the sentinels' group anew");
-        must(self.join(own), "found the sentinels' group anew");
+        must(self.disk.found_anew(own, heard, now().unix_ms), "reseed the sentinels' group");
+        must(self.join(own), "reseed the sentinels' group");
         Ok(())
     }
 
     /// What is stored cannot be gone on with: the sentinel comes in again as another member.
     fn leave(&mut self, reason: &str) -> anyhow::Result<()> {
-        tracing::error!(reason, "the metadata log is given up; this sentinel joins again");
+        tracing::error!(reason, "the metadata log is discarded; this sentinel joins again");
         self.folder.take_place(Place::LOST)?;
         self.published.send_modify(|state| {
             (state.leader, state.leads) = (None, false);
@@ -324,10 +327,10 @@ impl Driver {
 
     fn put_files_back(&self) {
         if let Err(error) = self.disk.snapshots.put_back() {
-            tracing::debug!(%error, "a deleted snapshot cannot be put back");
+            tracing::debug!(%error, "a deleted snapshot cannot be recreated");
         }
         if let Err(error) = self.folder.put_identity_back() {
-            tracing::debug!(%error, "a deleted identity cannot be put back");
+            tracing::debug!(%error, "a deleted identity cannot be recreated");
         }
     }
 
@@ -342,7 +345,7 @@ impl Driver {
             self.purge_at = now + PURGE_EVERY;
             self.folder.fill_reserve();
             if let Err(error) = self.disk.store.purger()() {
-                durable::fail_for_now("give space of the metadata log back", error);
+                durable::fail_for_now("reclaim space of the metadata log", error);
             }
         }
     }
@@ -362,10 +365,10 @@ fn load(folder: &mut Folder) -> anyhow::Result<Disk> {
         Err(Trouble::Other(error)) => return Err(error),
         Err(Trouble::Lost(reason)) => reason,
     };
-    tracing::error!(reason, "the metadata log is damaged and given up; this sentinel joins again");
+    tracing::error!(reason, "the metadata log is damaged and discarded; this sentinel joins again");
     folder.take_place(Place::LOST)?;
     folder.load().map_err(|trouble| match trouble {
-        Trouble::Lost(reason) => anyhow!("an empty folder cannot be used: {reason}"),
+        Trouble::Lost(reason) => anyhow!("an empty data directory cannot be used: {reason}"),
         Trouble::Other(error) => error,
     })
 }

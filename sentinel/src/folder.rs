@@ -131,7 +131,8 @@ impl Folder {
         let is_new = !identity.try_exists()?;
         anyhow::ensure!(
             !is_new || files_in(&log)?.is_empty(),
-            "{} has a log and no {IDENTITY}. Is the right disk mounted here? If that folder is lost, move the files out of {LOG}/",
+            "{} has a log and no {IDENTITY}. Is the right disk mounted here? If that directory is lost, move \
+             the files out of {LOG}/",
             named()
         );
         let (cluster_id, sentinel) = (config.cluster_id, config.id);
@@ -158,7 +159,7 @@ impl Folder {
     pub(crate) fn count_start(&self) -> anyhow::Result<Start> {
         match starts::count(&self.dir) {
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-                tracing::warn!(%error, "starts are counted anew");
+                tracing::warn!(%error, "the start counter is reset");
                 starts::restart(&self.dir)
             }
             counted => counted,
@@ -216,7 +217,7 @@ impl Folder {
         let is_there = path.try_exists()? && fs::metadata(&path)?.len() > 0;
         if !is_there && !files_in(&self.dir.join(LOG))?.is_empty() {
             self.write_owner()?;
-            tracing::warn!(path = %path.display(), "this file was deleted or emptied, and is put back");
+            tracing::warn!(path = %path.display(), "this file was deleted or emptied, and is recreated");
         }
         Ok(())
     }
@@ -384,13 +385,12 @@ impl Disk {
         metadata.begin_anew();
         // Slots may have moved since its first parts were stored.
         if let Some(number) = metadata.backups().under_way().map(|backup| backup.number) {
-            let error = "the sentinels' group was founded anew".to_owned();
+            let error = "the sentinels' group was reseeded".to_owned();
             let step = Some(BackupStep::End(EndBackup { number, error }));
             let command = Some(Command::Backup(BackupChange { step }));
             let _ = metadata.apply(&LogRecord { time_ms: now_ms, command, ..Default::default() });
         }
-        let text =
-            "the sentinels' group was founded anew by an operator, from the data of sentinel";
+        let text = "the sentinels' group was reseeded by an operator, from the data of sentinel";
         let event = RecordEvent {
             kind: "sentinels-refounded".to_owned(),
             text: format!("{text} {}: {nodes}", sentinel_of(own)),
@@ -462,7 +462,7 @@ fn read_owner(config: &Config, path: &Path) -> anyhow::Result<Option<Owner>> {
             return Err(error).with_context(|| format!("{} cannot be read", path.display()));
         }
         Err(error) => {
-            tracing::error!(%error, path = %path.display(), "the folder is damaged");
+            tracing::error!(%error, path = %path.display(), "the data directory is damaged");
             return Ok(None);
         }
     };

@@ -33,7 +33,7 @@ pub(crate) fn render(sentinel: &Sentinel) -> String {
         ("holdfast_sentinel_metadata_version", "Version of the topology.", topology.version as f64),
         (
             "holdfast_behaviour_level",
-            "Behaviour level of the shards' logs.",
+            "Format version of the shards' logs.",
             f64::from(topology.level),
         ),
         (
@@ -52,7 +52,7 @@ pub(crate) fn render(sentinel: &Sentinel) -> String {
     }
     let totals = [
         ("holdfast_sentinel_failovers_total", "Unplanned failovers led.", counters.failovers),
-        ("holdfast_sentinel_transfers_total", "Planned hand-overs led.", counters.transfers),
+        ("holdfast_sentinel_transfers_total", "Planned failovers led.", counters.transfers),
         ("holdfast_sentinel_opinions_sent_total", "Opinions sent.", counters.opinions_sent),
         ("holdfast_archive_gaps_total", "Gaps found in the archived log.", counters.archive_gaps),
     ];
@@ -72,7 +72,7 @@ fn write_backups(page: &mut Page, published: &Published, until_ms: u64) {
     let help = "When the last good backup began; 0: there is none.";
     page.gauge("holdfast_backup_last_success_timestamp_seconds", help)
         .is(backups.last_good_ms() as f64 / 1e3);
-    let help = "When a backup was last read through; 0: never.";
+    let help = "When a backup was last verified; 0: never.";
     page.gauge("holdfast_backup_last_verified_timestamp_seconds", help)
         .is(backups.verified_ms() as f64 / 1e3);
     let help = "Whether the last drill found a backup damaged.";
@@ -112,8 +112,11 @@ fn write_moves(page: &mut Page, topology: &v1::Topology, totals: &Totals) {
         moves.of(&[("phase", &phase)], slots);
     }
     page.counter("holdfast_slot_move_bytes_total", "Copied between shards.").is(totals.bytes);
-    page.histogram("holdfast_slot_move_frozen_seconds", "How long hand-overs of slots took.")
-        .distribution(&[], &totals.freezes_within, totals.freezes, totals.frozen.as_secs_f64());
+    page.histogram(
+        "holdfast_slot_move_frozen_seconds",
+        "How long ownership transfers of slots took.",
+    )
+    .distribution(&[], &totals.freezes_within, totals.freezes, totals.frozen.as_secs_f64());
 }
 
 fn write_states(page: &mut Page, view: &ClusterView) {
@@ -147,8 +150,8 @@ fn write_copies(page: &mut Page, view: &ClusterView, copies: &[v1::ShardCopies])
     let nodes = view.topology.nodes.iter().filter(|node| !node.heartbeat_addr.is_empty());
     let spare =
         nodes.filter(|node| view.verdict(node.id()) == Verdict::Up && !view.hosts(node.id()));
-    page.gauge("holdfast_spare_nodes", "Nodes that are up and have no copies.").is(spare.count());
-    let help = "Copies that a shard is to have.";
+    page.gauge("holdfast_spare_nodes", "Nodes that are up and have no replicas.").is(spare.count());
+    let help = "Replicas that a shard should have.";
     let mut wanted = page.gauge("holdfast_shard_copies_wanted", help);
     for shard in copies {
         wanted.of(&[("shard", &shard.shard)], shard.wanted);

@@ -112,7 +112,7 @@ pub(crate) async fn run(sentinel: Arc<Sentinel>) {
         let gives_up = balancer.gives_up(sentinel.observer().view(), now_ms);
         if gives_up {
             let aborted = record(&sentinel, ReshardStep::Abort(())).await;
-            tracing::warn!(?aborted, "the automatic rebalance gets no further, and is given up");
+            tracing::warn!(?aborted, "the automatic rebalance makes no progress, and is aborted");
         } else if let Err(reason) = begin(&sentinel, &mut balancer).await {
             tracing::info!(reason, "no automatic rebalance begins");
         }

@@ -67,7 +67,8 @@ pub fn run_until(config: Config, stop: impl Future<Output = ()>) -> anyhow::Resu
     }
     // Ahead of everything that writes: there may be no other room.
     room::remove_leftovers(&config.data_dir).context("remove what was not finished")?;
-    let _room = Room::of_folder(&config.data_dir, RESERVE_BYTES).context("look for room")?;
+    let _room =
+        Room::of_folder(&config.data_dir, RESERVE_BYTES).context("check free disk space")?;
     let start = folder.count_start()?;
     let runtime = holdfast_platform::runtime::of_one_thread()?;
     runtime.block_on(serve(config, secret, mtls, folder, start, stop))

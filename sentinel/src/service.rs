@@ -43,9 +43,10 @@ use crate::{backups, certificates, reports, roles};
 const SETTINGS_MAX: usize = 512;
 const SETTING_LEN_MAX: usize = 64 * 1024;
 /// Only an operator knows which of the two has the data.
-const TWO_FOUNDINGS: &str = "this node's folder and those of the sentinels are of two foundings of the cluster, as after a start \
-    without volumes. Start all sentinels and nodes on the folders that have the data, then restart the proxies. If those of the \
-    sentinels are lost, start them on empty ones, then only the nodes that have data, and run `holdfast recover sentinels`";
+const TWO_FOUNDINGS: &str = "this node's data directory and those of the sentinels are from different bootstraps of the cluster, as \
+ after a start without volumes. Start all sentinels and nodes on the directories that have the data, then \
+ restart the proxies. If those of the sentinels are lost, start them on empty ones, then only the nodes that \
+ have data, and run `holdfast recover sentinels`";
 
 /// Within the time that a node gives an attempt to register.
 const SUCCESSION_MAX: Duration = Duration::from_millis(800);
@@ -229,7 +230,7 @@ impl Service {
     ) -> Answer<v1::RecoverShardReply> {
         let order = refounding::set_aside(self.sentinel.observer().view(), ShardId(shard), index);
         let order = order.ok_or_else(|| {
-            let text = format!("shard {shard} does not stand still before log entry {index}");
+            let text = format!("shard {shard} is not stalled at log entry {index}");
             Status::failed_precondition(text)
         })?;
         let node = order.node;
@@ -241,7 +242,7 @@ impl Service {
             return Err(Status::failed_precondition(reply.reason));
         }
         let text = format!(
-            "an operator had the record in log entry {index} set aside, though it may have been answered"
+            "an operator quarantined the record in log entry {index}, though it may have been answered"
         );
         self.note(author, "record-given-up", shard, node.0, text).await;
         Ok(Response::new(v1::RecoverShardReply { done: true, ..Default::default() }))
@@ -273,8 +274,9 @@ impl Api for Service {
             && let Some(owner) = self.sentinel.observer().view().only_copy_at_address_of(&node)
         {
             return Err(Status::already_exists(format!(
-                "{} is the address of node {owner:#}, which has an only copy, and this node does not listen there: is its advertise-host \
-                 right? If that machine is gone for good, give it up first: `holdfast node remove {owner:#} --force`",
+                "{} is the address of node {owner:#}, which has the only replica of a shard, and this node \
+                 does not listen there: is its advertise-host right? If that machine is gone for good, \
+                 remove it first: `holdfast node remove {owner:#} --force`",
                 node.peer_addr
             )));
         }
@@ -286,8 +288,7 @@ impl Api for Service {
             let proposed = self.propose(Command::RegisterNode(RegisterNode::new(other))).await;
             proposed.map_err(|refusal| Status::unavailable(refusal.message()))?;
             let text = format!(
-                "node {mover} has moved to the address of node {id}: start that one at another address, or give it \
-                 up with `holdfast node remove {id}`"
+                "node {mover} has moved to the address of node {id}: start that one at another address, or remove it with `holdfast node remove {id}`"
             );
             self.note(String::new(), "node-displaced", 0, id, text).await;
         }
@@ -664,7 +665,7 @@ impl Api for Service {
         } else if (request.from_raft_id, request.restore_epoch) != (0, 0)
             && remains.refusal.is_empty()
         {
-            remains.refusal = "its copies have changed meanwhile: look again".to_owned();
+            remains.refusal = "its replicas have changed meanwhile: look again".to_owned();
         }
         self.sentinel.name_nodes([&mut remains.refusal]);
         Ok(Response::new(remains))
@@ -799,8 +800,9 @@ impl Api for Service {
         // Nodes follow a new group whatever it lacks, and overwrite what they knew.
         if own.shards.is_empty() {
             return Err(Status::aborted(
-                "this sentinel knows no shards: its group was founded on empty folders. Start the sentinels on their former \
-                 folders. If those are lost: start all on empty ones, restart a node, and give this command again",
+                "this sentinel knows no shards: its group was bootstrapped on empty data directories. Start \
+                 the sentinels on their former directories. If those are lost: start all on empty ones, \
+                 restart a node, and run this command again",
             ));
         }
         let inquiry = Inquiry::make(&self.sentinel.orders, &own).await;

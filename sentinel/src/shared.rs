@@ -195,7 +195,7 @@ impl Sentinel {
             sentinel.observer().note_delivery(clock::monotonic(), &order, delivery);
             // Those have the data of clients in them.
             if !matches!(order.order, v1::order_request::Order::MoveSlots(_)) {
-                tracing::debug!(?order, ?reply, "order answered");
+                tracing::debug!(?order, ?reply, "request answered");
             }
             sentinel.step(Input::Answered(order, reply.ok().map(Box::new)));
         });

@@ -51,7 +51,7 @@ impl Snapshots {
             let is_there = path.try_exists()? && fs::metadata(&path)?.len() == state.len() as u64;
             if !is_there {
                 durable::replace(&path, state)?;
-                tracing::warn!(path = %path.display(), "a snapshot was deleted or cut short, and is put back");
+                tracing::warn!(path = %path.display(), "a snapshot was deleted or truncated, and is recreated");
             }
         }
         Ok(())

@@ -39,9 +39,10 @@ pub(crate) async fn refuse_copy(
             folder.note_api_addr(&own.api_addr)
         }
         _ => bail!(
-            "{} is a copy of the data folder of sentinel {}, which was found running at {former}: it would give orders to that \
-             cluster's nodes. For a second cluster, found a new one and restore a backup into it. To move this sentinel, stop the \
-             other and use its folder, or an empty one. If all of the original has ended for good, delete {}",
+            "{} is a copy of the data directory of sentinel {}, which was found running at {former}: it \
+             would send commands to that cluster's nodes. For a second cluster, bootstrap a new one and \
+             restore a backup into it. To move this sentinel, stop the other and use its directory, or an \
+             empty one. If all of the original has ended for good, delete {}",
             config.data_dir.display(),
             config.id,
             mark.display()

@@ -194,7 +194,7 @@ impl RaftEngineStore {
             && let Err(error) =
                 holdfast_platform::durable::replace(&aside.join(REASON), reason.as_bytes())
         {
-            tracing::error!(%error, "nothing will be read of the log that is given up");
+            tracing::error!(%error, "the discarded log will not be read");
         }
         durable::move_into(aside, &log_files(dir)?)?;
         forget_damage(dir)?;
@@ -698,7 +698,7 @@ fn check_header(path: &Path) -> Result<(), LogError> {
     let right = [&MAGIC[..], &if is_version_1 { 1u64.to_be_bytes() } else { VERSION_2 }].concat();
     let wrong = front.iter().zip(&right).filter(|(is, right)| is != right).count();
     if (1..=2).contains(&wrong) {
-        tracing::warn!(file = %path.display(), "a damaged header of the log is written anew");
+        tracing::warn!(file = %path.display(), "a damaged header of the log is rewritten");
         let file = File::options().write(true).open(path)?;
         std::os::unix::fs::FileExt::write_all_at(&file, &right, 0)?;
         file.sync_data()?;

@@ -43,7 +43,7 @@ pub(super) fn write_anew(mut files: Vec<PathBuf>) -> io::Result<()> {
     files.sort_by(|a, b| (a.extension(), b).cmp(&(b.extension(), a)));
     files.dedup_by(|a, b| a.extension() == b.extension());
     for path in files {
-        tracing::warn!(file = %path.display(), "a sync has failed: the file is written anew");
+        tracing::warn!(file = %path.display(), "a sync has failed: the file is rewritten");
         let temporary = path.with_extension("tmp");
         let (mut old, mut new) = (File::open(&path)?, DurableFile::create(&temporary)?);
         // Not by the system's copy, which may share the blocks that were never written.

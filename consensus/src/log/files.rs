@@ -109,7 +109,7 @@ pub(super) fn check_names(dir: &Path) -> Result<()> {
         if entry.file_name().to_str().is_none_or(misleads) {
             let path = entry.path();
             return Err(Error::other(format!(
-                "{} is no file of the log, and could be taken for one: move it out of that folder",
+                "{} is not a file of the log, and could be taken for one: move it out of that directory",
                 path.display()
             )));
         }

@@ -136,10 +136,11 @@ impl OpenFiles {
             let path = file.path.display();
             match file.put_back() {
                 Ok(()) => tracing::error!(
-                    "{path} was deleted or replaced, and is put back: it holds data"
+                    "{path} was deleted or replaced, and is recreated: it holds data"
                 ),
                 Err(error) => tracing::error!(
-                    "{path} was deleted or replaced, and cannot be put back ({error}): what it holds is lost when this process ends"
+                    "{path} was deleted or replaced, and cannot be recreated ({error}): what it holds is \
+                     lost when this process ends"
                 ),
             }
         }

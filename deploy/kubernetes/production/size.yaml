@@ -1,5 +1,5 @@
-# The limit is for everything: data, log, copies under way. A new cluster gives data about half of it (maxmemory). The disk
-# needs room for the log and two checkpoints, each about as large as the data.
+# The limit is for everything: data, log, replicas being built. A new cluster gives data about half of it (maxmemory). The disk
+# needs space for the log and two checkpoints, each about as large as the data.
 - op: replace
   path: /spec/template/spec/containers/0/resources
   value:

@@ -1,4 +1,4 @@
-# Three copies of everything in little memory: for tests and small applications.
+# Three replicas of everything in little memory: for tests and small applications.
 resources:
   - ../base
   - config

@@ -99,7 +99,7 @@ impl Admission {
             return None;
         }
         if other.you_are_removed && other.term >= own.term {
-            return Some("another data folder has taken its place in the group".to_owned());
+            return Some("another data directory has replaced it in the group".to_owned());
         }
         (other.you_stored > own.last_index).then(|| {
             let (last, stored) = (own.last_index, other.you_stored);
@@ -118,7 +118,7 @@ fn next_step(
     let former = members.iter().filter(|m| m.raft_id != id && sentinel_of(m.raft_id) == sentinel);
     if former.clone().any(|member| member.voter && member.active) {
         return Err(format!(
-            "another process is sentinel {sentinel:#}, with another data folder: is its configuration used twice?"
+            "another process is sentinel {sentinel:#}, with another data directory: is its configuration used twice?"
         ));
     }
     Ok(match known {

@@ -80,7 +80,7 @@ impl fmt::Display for Reason {
             Self::WrongClock => "its clock is wrong",
             Self::WrongState => "its state is not the majority's",
             Self::Maintenance => "its node is about to go",
-            Self::Leaving => "another copy takes its place",
+            Self::Leaving => "another replica replaces it",
             Self::Behind => "another replica has applied the log already",
         })
     }

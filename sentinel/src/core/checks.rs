@@ -265,12 +265,12 @@ fn bear_data(
     let is_borne = memory::limit_with(&view.topology, 0).is_some_and(|now| present <= now);
     if wanted.memory_bytes > bearable {
         let text = format!(
-            "the nodes can bear {mib} MiB of data: start larger ones, and drain the smallest"
+            "the nodes can hold {mib} MiB of data: start larger ones, and drain the smallest"
         );
         reply.obstacles.push(text);
     } else if wanted.memory_bytes == 0 && is_borne && present > bearable {
         let text = format!(
-            "with {} replicas the nodes can bear {mib} MiB of data, less than maxmemory: add `--memory {mib}mb`, or start more nodes",
+            "with {} replicas the nodes can hold {mib} MiB of data, less than maxmemory: add `--memory {mib}mb`, or start more nodes",
             wanted.copies
         );
         reply.obstacles.push(text);
@@ -498,7 +498,7 @@ mod tests {
             plan(view, &SetPlanRequest { memory_bytes: mib << 20, ..Default::default() })
         };
         assert!(memory(&view, 500).obstacles.is_empty());
-        assert!(memory(&view, 700).obstacles[0].contains("can bear 600 MiB"));
+        assert!(memory(&view, 700).obstacles[0].contains("can hold 600 MiB"));
         assert!(memory(&view, 50).obstacles[0].contains("refuse writes"));
         let settings = [("maxmemory-policy".to_owned(), "allkeys-lru".to_owned())].into();
         topology_mut(&mut view).spec = Some(v1::ClusterSpec { settings, ..Default::default() });

@@ -171,7 +171,7 @@ impl Copies {
         if held_up && !self.alarmed {
             let outage = round.outage.unwrap_or_default();
             let text = format!(
-                "{outage}: nothing is replaced until some are back, or given up with `holdfast node remove`"
+                "{outage}: nothing is replaced until some are back, or removed with `holdfast node remove`"
             );
             tracing::error!(text);
             let (kind, shard, node) = ("many-nodes-away".to_owned(), 0, 0);
@@ -412,7 +412,7 @@ impl Round<'_> {
             Some(outage) => format!("node {node:#} is waited for: {outage}"),
             None => {
                 let seconds = copy_at.saturating_sub(self.now).as_secs();
-                format!("node {node:#} is away; another copy is begun in {seconds} s")
+                format!("node {node:#} is away; a new replica is started in {seconds} s")
             }
         })
     }
@@ -426,7 +426,7 @@ impl Round<'_> {
         let whole = places(shard)
             .all(|r| r.role() == ReplicaRole::Voter && self.view.has_caught_up(shard, r));
         if !whole && need.is_none() {
-            return Next::Wait("a copy catches up".to_owned());
+            return Next::Wait("a replica is catching up".to_owned());
         }
         self.let_go(shard, reserve, "all others are there")
     }
@@ -434,7 +434,10 @@ impl Round<'_> {
     fn let_go(&self, shard: &v1::ShardInfo, reserve: &v1::ReplicaInfo, reason: &str) -> Next {
         let (shard, expected_epoch, raft_id) = (shard.id, shard.epoch, reserve.raft_id);
         let command = DropReserve { shard, expected_epoch, raft_id, reason: reason.to_owned() };
-        Next::Change(Box::new(Command::DropReserve(command)), "a reserve goes".to_owned())
+        Next::Change(
+            Box::new(Command::DropReserve(command)),
+            "a learner is being removed".to_owned(),
+        )
     }
 
     /// An heir stays away before it votes, and no other node can take its place: who was to leave stays. If the group
@@ -504,7 +507,9 @@ impl Round<'_> {
             expected_epoch: shard.epoch,
             raft_id,
         });
-        is_due.then(|| Next::Change(Box::new(command), format!("its copy on node {node} goes")))
+        is_due.then(|| {
+            Next::Change(Box::new(command), format!("its replica on node {node} is being removed"))
+        })
     }
 
     /// The voters of a group that serves and is not changing.
@@ -531,14 +536,14 @@ impl Round<'_> {
     ) -> Next {
         let command =
             ReturnPlace { shard: shard.id, expected_epoch: shard.epoch, raft_id: from.raft_id };
-        let what = format!("the copy on node {} stays", leaver.node);
+        let what = format!("the replica on node {} stays", leaver.node);
         Next::Change(Box::new(Command::ReturnPlace(command)), what)
     }
 
     /// The copy goes that is missed least.
     fn give_up(&mut self, shard: &v1::ShardInfo) -> Next {
         if is_changing(shard) || places(shard).any(|r| r.role() != ReplicaRole::Voter) {
-            return Next::Wait("a copy comes or goes".to_owned());
+            return Next::Wait("a replica is being added or removed".to_owned());
         }
         let primary = self.view.serving(shard.id()).map_or(0, |primary| primary.node.0);
         let status = |r: &v1::ReplicaInfo| self.view.status(r.node(), shard.id(), r.raft_id());
@@ -578,7 +583,9 @@ impl Round<'_> {
         });
         // One that is fit hands over when it is to leave.
         let Some(least) = least.filter(|least| least.node != primary || fit(least)) else {
-            return Next::Wait("its primary is to go, and hands over first".to_owned());
+            return Next::Wait(
+                "its primary is being removed, and transfers leadership first".to_owned(),
+            );
         };
         let may_be_back = !(self.settled || self.stays_away(least.node()) || hangs(least));
         if archives(least) && may_be_back && self.duty(least.node()) != NodeDuty::Drained {
@@ -591,17 +598,19 @@ impl Round<'_> {
             false => left().count(),
         };
         if left().filter(|r| works(r)).count() < needed {
-            return Next::Wait("a copy is to go when all others are there".to_owned());
+            return Next::Wait("a replica will be removed when all others are up".to_owned());
         }
         let (id, expected_epoch, raft_id) = (shard.id, shard.epoch, least.raft_id);
         self.relieved.push(least.node());
         if !self.roll_calls.is_answered(self.now, self.view, shard, least.raft_id(), needed) {
-            return Next::Wait("a copy is to go when the others have stored an entry".to_owned());
+            return Next::Wait(
+                "a replica will be removed when the others have stored an entry".to_owned(),
+            );
         }
         let command = GiveUpPlace { shard: id, expected_epoch, raft_id };
         Next::Change(
             Box::new(Command::GiveUpPlace(command)),
-            format!("its copy on node {} goes", least.node),
+            format!("its replica on node {} is being removed", least.node),
         )
     }
 
@@ -638,10 +647,10 @@ impl Round<'_> {
 
     fn begin(&mut self, shard: &v1::ShardInfo, need: Need) -> Next {
         if is_changing(shard) && !has_no_vote(shard, need.instead_of()) {
-            return Next::Wait("a copy comes or goes".to_owned());
+            return Next::Wait("a replica is being added or removed".to_owned());
         }
         let Some(primary) = self.view.serving(shard.id()) else {
-            return Next::Wait("nobody serves whom another copy could be made from".to_owned());
+            return Next::Wait("no primary serves from which a new replica could sync".to_owned());
         };
         let any = || sites::choose(self.view, shard, need.instead_of());
         let target = match self.reached_site(shard, need).map_or_else(any, Ok) {
@@ -649,13 +658,13 @@ impl Round<'_> {
             Err(reason) => return Next::Wait(reason),
         };
         if !self.traffic.begin(primary.node, target) {
-            return Next::Wait(format!("node {target:#} gets a copy when others are done"));
+            return Next::Wait(format!("node {target:#} gets a replica when others are done"));
         }
         let (id, expected_epoch, reason) = (shard.id, shard.epoch, need.text());
         let command = AddReserve { shard: id, expected_epoch, node: target.0, reason };
         Next::Change(
             Box::new(Command::AddReserve(command)),
-            format!("a copy is begun on node {target:#}"),
+            format!("a replica is started on node {target:#}"),
         )
     }
 
@@ -676,7 +685,7 @@ impl Round<'_> {
             && sites::has_run_out_of_disk(self.view, shard, reserve.node())
             && sites::choose(self.view, shard, need.instead_of()).is_ok()
         {
-            return self.let_go(shard, reserve, "its node's disk has no room for it");
+            return self.let_go(shard, reserve, "its node has too little free disk space for it");
         }
         if self.learning.is_stuck(self.now, shard.id(), reserve.raft_id())
             && status.is_none_or(|status| status.last_index == 0)
@@ -691,28 +700,28 @@ impl Round<'_> {
             return self.let_go(
                 shard,
                 reserve,
-                "its node is down and crowded, and another one is not",
+                "its node is down and overcommitted, and another one is not",
             );
         }
         if !caught_up {
-            return Next::Wait(format!("a copy is made on node {node:#}"));
+            return Next::Wait(format!("a replica is being built on node {node:#}"));
         }
         if let Need::Replace { node: old, vote_at, .. } = need
             && self.now < vote_at
         {
             let seconds = (vote_at - self.now).as_secs();
             return Next::Wait(format!(
-                "node {node:#} has a copy, and takes the place of node {old:#} in {seconds} s"
+                "node {node:#} has a replica, and replaces node {old:#} in {seconds} s"
             ));
         }
         let learns = || places(shard).any(|r| r.role() == ReplicaRole::Learner);
         let goes_at_once =
             has_no_vote(shard, need.instead_of()) && !self.votes(shard, need.instead_of());
         if !goes_at_once && (is_changing(shard) || learns()) {
-            return Next::Wait("a copy comes or goes".to_owned());
+            return Next::Wait("a replica is being added or removed".to_owned());
         }
         if self.awaits_archive(shard, need, reserve) {
-            return Next::Wait(format!("the copy on node {node:#} waits for the archive"));
+            return Next::Wait(format!("the replica on node {node:#} waits for the archive"));
         }
         let command = TakePlace {
             shard: shard.id,
@@ -723,7 +732,7 @@ impl Round<'_> {
         };
         Next::Change(
             Box::new(Command::TakePlace(command)),
-            format!("the copy on node {node:#} is to vote"),
+            format!("the replica on node {node:#} is being promoted to voter"),
         )
     }
 
@@ -790,9 +799,11 @@ impl Need {
             Self::Fewer => "it has one too many".to_owned(),
             Self::Replace { node, .. } => format!("node {node:#} is away"),
             Self::Drain { node, .. } => format!("node {node:#} is drained"),
-            Self::More => "it is to have more copies".to_owned(),
-            Self::Spread { .. } => "two copies share a zone".to_owned(),
-            Self::Relieve { .. } => "a node has more copies than it bears at maxmemory".to_owned(),
+            Self::More => "it needs more replicas".to_owned(),
+            Self::Spread { .. } => "two replicas share a zone".to_owned(),
+            Self::Relieve { .. } => {
+                "a node has more replicas than it can hold at maxmemory".to_owned()
+            }
             Self::Store { .. } => "none of its nodes has a store for backups".to_owned(),
         }
     }

@@ -180,11 +180,7 @@ fn the_vote_waits_though_the_copy_is_there() {
     cluster.apply(begun).unwrap();
     cluster.catches_up(4);
     assert_eq!(cluster.until(100), None);
-    assert!(
-        cluster.progress().contains("takes the place of node 3 in 21 s"),
-        "{}",
-        cluster.progress()
-    );
+    assert!(cluster.progress().contains("replaces node 3 in 21 s"), "{}", cluster.progress());
     assert_matches!(cluster.until(200), Some((121, Command::TakePlace(_))));
 }
 

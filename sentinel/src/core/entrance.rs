@@ -30,8 +30,8 @@ const ASK_FIRST: Duration = Duration::from_millis(50);
 const ASK_MAX: Duration = Duration::from_secs(1);
 
 /// The way out when no sentinel has data.
-pub const WAY_OUT: &str = "Stop all sentinels at once, start them on empty folders, and restart one node; then `holdfast recover sentinels` \
-    takes all but users and passwords from the nodes";
+pub const WAY_OUT: &str = "Stop all sentinels at once, start them on empty data directories, and restart one node; then `holdfast \
+ recover sentinels` takes all but users and passwords from the nodes";
 
 /// Of a raft id: which sentinel it is.
 const SENTINEL_BITS: u32 = 8;
@@ -246,8 +246,8 @@ impl Entrance {
     pub fn waits_for(&self) -> String {
         if let Some(other) = self.answers.values().find(|other| self.is_foreign(other)) {
             return format!(
-                "an operator: its folder and that of sentinel {} are of two foundings. Start all sentinels on folders of \
-                 the same one, or this one on an empty folder",
+                "an operator: its data directory and that of sentinel {} are from different bootstraps. \
+                 Start all sentinels on directories from the same one, or this one on an empty directory",
                 other.sentinel
             );
         }

@@ -119,7 +119,11 @@ fn a_member_of_another_founding_is_no_company() {
     let mut own = entrance(1, place(Standing::Member, 1), 40).of_founding(1000);
     own.hear(v1::SentinelIntroduction { founded_ms: 2000, ..member(3, 99) });
     assert_eq!(own.next(5), Next::Wait, "nor does it know of an old copy");
-    assert!(own.waits_for().contains("sentinel 3 are of two foundings"), "{}", own.waits_for());
+    assert!(
+        own.waits_for().contains("sentinel 3 are from different bootstraps"),
+        "{}",
+        own.waits_for()
+    );
     own.hear(v1::SentinelIntroduction { founded_ms: 1000, ..member(2, 0) });
     assert_eq!(own.next(5), Next::Enter(RaftId(1)));
 }

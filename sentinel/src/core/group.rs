@@ -348,7 +348,7 @@ impl<T> Group<T> {
         let best = others.max_by_key(|p| (p.voter, p.active, p.matched, nearness(p.raft_id)));
         let Some(best) = best else { return false };
         let begun = self.replica.transfer_leader(now.monotonic, best.raft_id);
-        begun.inspect_err(|error| tracing::debug!(%error, "no hand-over")).is_ok()
+        begun.inspect_err(|error| tracing::debug!(%error, "no leadership transfer")).is_ok()
     }
 
     pub fn is_leader(&self) -> bool {

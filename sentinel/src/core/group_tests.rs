@@ -394,7 +394,7 @@ fn who_was_replaced_gives_its_data_up() {
     cluster.disks.insert(3, former);
     cluster.start_member(3);
     cluster.tick_until("it knows", |c| c.lost.contains_key(&3));
-    assert!(cluster.lost[&3].contains("another data folder"), "{:?}", cluster.lost);
+    assert!(cluster.lost[&3].contains("another data directory"), "{:?}", cluster.lost);
 }
 
 #[test]

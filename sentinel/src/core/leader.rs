@@ -492,7 +492,9 @@ impl Leader {
             match step {
                 recovery::Step::Replace { shard, raft_id, node } => {
                     let reason = match view.status(node, shard, raft_id) {
-                        Some(status) if status.put_back => "its data folder was put back",
+                        Some(status) if status.put_back => {
+                            "its data directory was restored from a snapshot"
+                        }
                         _ => "it lost power before everything was synced, or cannot apply the log",
                     };
                     let reason = reason.to_owned();

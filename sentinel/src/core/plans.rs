@@ -336,7 +336,7 @@ mod tests {
         topology.spec.as_mut().unwrap().replicas = 1;
         let refuses = |view: &ClusterView, copies, memory_bytes| {
             let order = v1::SetPlanRequest { copies, memory_bytes, ..Default::default() };
-            checks::plan(view, &order).obstacles.iter().any(|text| text.contains("can bear"))
+            checks::plan(view, &order).obstacles.iter().any(|text| text.contains("can hold"))
         };
         assert!(!refuses(&view, 1, 90 * GIB) && !refuses(&view, 3, 30 * GIB));
         assert!(refuses(&view, 3, 31 * GIB));

@@ -36,7 +36,7 @@ pub fn register(
         return Err("the cluster has no shards yet");
     }
     if is_foreign(view, request.founding) {
-        return Err("this proxy has its ids from another founding of the cluster");
+        return Err("this proxy has its ids from another bootstrap of the cluster");
     }
     if request.proxy_id == 0 {
         check_nodes(now.monotonic, view)?;

@@ -95,8 +95,8 @@ pub fn examine(view: &ClusterView, shard: &v1::ShardInfo, lost: &Lost) -> v1::Re
     let restores = restores || only_learners && from_backups(view, shard).is_some();
     if let Some(ahead) = ahead.filter(|_| refusal.is_empty()) {
         refusal = format!(
-            "shard {} has only a copy that is behind: start node {} and let it load. If its disk is gone for good, say so with \
-             `holdfast node remove`",
+            "shard {} has only a replica that is behind: start node {} and let it load. If its disk is gone \
+             for good, say so with `holdfast node remove`",
             shard.id, ahead.node
         );
     }
@@ -107,12 +107,12 @@ pub fn examine(view: &ClusterView, shard: &v1::ShardInfo, lost: &Lost) -> v1::Re
         shard.replicas.iter().find(is_read).filter(|_| refusal.is_empty() || copies.is_empty())
     {
         refusal = format!(
-            "node {} is reading what is left of its copy of shard {}: look again in a moment",
+            "node {} is reading what is left of its replica of shard {}: look again in a moment",
             replica.node, shard.id
         );
     }
     if undecided_index > 0 {
-        refusal = format!("shard {} stands still before log entry {undecided_index}", shard.id);
+        refusal = format!("shard {} is stalled at log entry {undecided_index}", shard.id);
     }
     v1::RecoverShardReply {
         copies,
@@ -274,8 +274,9 @@ fn refusal(
             shard.replicas.iter().filter(is_closed).map(|r| r.node.to_string()).collect();
         if down.is_empty() && !closed.is_empty() {
             return format!(
-                "a majority of shard {id} is there, but its copy on node {} is not open yet. If it does not load, \
-                 `holdfast events` says why, and it is tried again; on an empty folder its node gives it up",
+                "a majority of shard {id} is there, but its replica on node {} is not open yet. If it does \
+                 not load, `holdfast events` says why, and it is tried again; to discard it, start its node \
+                 on an empty data directory",
                 closed.join(" and ")
             );
         }
@@ -295,11 +296,11 @@ fn refusal(
     let needs = if lacks.is_empty() || from_backups(view, shard).is_some() {
         "whose configuration names a store ([backup])".to_owned()
     } else {
-        format!("that has room for its {} MiB ({lacks}): start one", sites::size(view, shard) >> 20)
+        format!("that can hold its {} MiB ({lacks}): start one", sites::size(view, shard) >> 20)
     };
     format!(
-        "no copy of shard {id} can be reached. If all are gone for good (`holdfast node remove`), it can go on from its \
-         backups, on a node {needs}"
+        "no replica of shard {id} can be reached. If all are gone for good (`holdfast node remove`), it can \
+         be restored from its backups, on a node {needs}"
     )
 }
 

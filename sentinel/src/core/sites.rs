@@ -173,7 +173,7 @@ pub fn choose_besides(
         let old = view.topology.nodes.iter().find(is_old);
         let old = old.map(|node| format!(", or upgrade node {}, whose build is too old", node.id));
         return Err(format!(
-            "there is no spare node for another copy: start one{}",
+            "there is no spare node for another replica: start one{}",
             old.unwrap_or_default()
         ));
     }
@@ -193,7 +193,7 @@ pub fn choose_besides(
     });
     best.map(|node| node.id()).ok_or_else(|| {
         let lacks: Vec<_> = free.iter().filter_map(|node| lack_text(view, node, needed)).collect();
-        format!("no node can take another copy of {} MiB: {}", needed >> 20, lacks.join(", "))
+        format!("no node can take another replica of {} MiB: {}", needed >> 20, lacks.join(", "))
     })
 }
 

@@ -368,7 +368,7 @@ impl ClusterView {
         };
         let owner = self.topology.nodes.iter().filter(claimed).find(answers)?;
         Some(format!(
-            "{} is node {}, which runs: is its configuration or its data folder used twice?",
+            "{} is node {}, which runs: is its configuration or its data directory used twice?",
             owner.peer_addr, owner.id
         ))
     }

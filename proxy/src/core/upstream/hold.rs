@@ -167,7 +167,7 @@ impl Upstream {
                 self.link_stuck(link);
             }
             if self.links[link].is_hopeless(self.now_us, self.config.hold_deadline_us) {
-                tracing::warn!(node = %self.links[link].node, "a link that stays silent is made anew");
+                tracing::warn!(node = %self.links[link].node, "reconnecting a link that stays silent");
                 // Once, however long the shell takes.
                 self.links[link].last_heard_us = self.now_us;
                 self.actions.push(Action::CloseLink { link });

@@ -272,7 +272,7 @@ impl Access {
             self.credentials.extract_if(.., |known| is_over(known.expires_ms, until_ms)).collect();
         self.take_passwords(spec, &gone);
         let names: Vec<&str> = gone.iter().map(|known| known.name.as_str()).collect();
-        let text = format!("credentials came to their end: {}", names.join(", "));
+        let text = format!("credentials expired: {}", names.join(", "));
         (!names.is_empty()).then_some(("credentials", text))
     }
 

@@ -223,7 +223,7 @@ impl Backups {
                 self.verified_ms = time_ms;
                 self.damage.clone_from(damage);
                 Ok(Some(match damage.as_str() {
-                    "" => ("backup-verified", format!("backup {id} was read through: it is whole")),
+                    "" => ("backup-verified", format!("backup {id} was verified: it is intact")),
                     _ => ("backup-damaged", format!("backup {id} cannot be restored: {damage}")),
                 }))
             }

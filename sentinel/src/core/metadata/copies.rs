@@ -106,12 +106,12 @@ impl Metadata {
         let node = topology.nodes.iter().find(|node| node.id == command.node);
         let node = node.ok_or(Rejection::UnknownNode(command.node))?;
         if node.heartbeat_addr.is_empty() || node.duty() != NodeDuty::Serves {
-            return Err(Rejection::Invalid(format!("node {} takes no copies now", node.id)));
+            return Err(Rejection::Invalid(format!("node {} takes no replicas now", node.id)));
         }
         let shard = shard_at_epoch(topology, command.shard, command.expected_epoch)?;
         if shard.replicas.iter().any(|r| r.node == command.node || r.role() == ReplicaRole::Reserve)
         {
-            let text = format!("shard {} has a copy there, or a reserve elsewhere", shard.id);
+            let text = format!("shard {} has a replica there, or a learner elsewhere", shard.id);
             return Err(Rejection::Invalid(text));
         }
         shard.replicas.push(v1::ReplicaInfo {
@@ -123,7 +123,7 @@ impl Metadata {
         shard.epoch += 1;
         self.last_raft_id = raft_id;
         let text = format!(
-            "a copy of shard {} is made on node {}: {}",
+            "a replica of shard {} is being built on node {}: {}",
             command.shard, command.node, command.reason
         );
         self.event("copy-begun", command.shard, command.node, text);
@@ -137,7 +137,7 @@ impl Metadata {
         let node = shard.replicas.remove(at).node;
         shard.epoch += 1;
         let text = format!(
-            "the copy of shard {} on node {node} is not needed: {}",
+            "the replica of shard {} on node {node} is not needed: {}",
             command.shard, command.reason
         );
         self.event("copy-dropped", command.shard, node, text);
@@ -159,7 +159,7 @@ impl Metadata {
             }
             // It never voted, so the group need not let it go first.
             Some(old) if old.role() == ReplicaRole::Learner => {
-                (old.vote_from(), format!("takes the place of replica {old_raft_id}"))
+                (old.vote_from(), format!("replaces replica {old_raft_id}"))
             }
             // Nothing of it is left that could vote.
             Some(old) if old.role() == ReplicaRole::Voter && gone.contains(&old.node) => {
@@ -167,9 +167,7 @@ impl Metadata {
                 let node = old.node;
                 (
                     VoteFrom::Lost,
-                    format!(
-                        "takes the place of replica {old_raft_id} of node {node}, which is gone"
-                    ),
+                    format!("replaces replica {old_raft_id} of node {node}, which is gone"),
                 )
             }
             _ if shard.replicas.iter().any(|r| r.role() == ReplicaRole::Learner)
@@ -179,20 +177,17 @@ impl Metadata {
             }
             Some(old) if old.role() == ReplicaRole::Voter => {
                 let node = old.node;
-                (
-                    VoteFrom::Leaving,
-                    format!("takes the place of replica {old_raft_id} on node {node}"),
-                )
+                (VoteFrom::Leaving, format!("replaces replica {old_raft_id} on node {node}"))
             }
             Some(_) => {
-                let text = format!("replica {old_raft_id} has no place to take");
+                let text = format!("replica {old_raft_id} cannot be replaced in its present role");
                 return Err(Rejection::Invalid(text));
             }
             None if places(shard).count() >= wanted => {
-                let text = format!("shard {} has all its copies", shard.id);
+                let text = format!("shard {} has all its replicas", shard.id);
                 return Err(Rejection::Invalid(text));
             }
-            None => (VoteFrom::Nobody, "is an additional copy".to_owned()),
+            None => (VoteFrom::Nobody, "is an additional replica".to_owned()),
         };
         let new = &mut shard.replicas[reserve];
         (new.role, new.vote_from) = (ReplicaRole::Learner.into(), vote_from.into());
@@ -221,7 +216,7 @@ impl Metadata {
             return Err(busy(shard));
         }
         if places(shard).count() <= wanted.max(1) {
-            let text = format!("shard {} has no copy too many", shard.id);
+            let text = format!("shard {} has no surplus replica", shard.id);
             return Err(Rejection::Invalid(text));
         }
         let raft_id = command.raft_id;
@@ -235,7 +230,7 @@ impl Metadata {
         }
         shard.epoch += 1;
         let text = format!(
-            "the copy of shard {} on node {node} goes: it has more than {wanted}",
+            "the replica of shard {} on node {node} is removed: the shard has more than {wanted}",
             command.shard
         );
         self.event("copy-dropped", command.shard, node, text);
@@ -248,7 +243,7 @@ impl Metadata {
         let pair = heir_and_leaver(shard).filter(|(heir, _)| heir.raft_id == command.raft_id);
         let voter = places(shard).find(|replica| replica.raft_id == command.raft_id);
         let Some((&heir, &leaver)) = pair.or_else(|| voter.zip(only_leaver(shard))) else {
-            let text = format!("replica {} has no place to give back", command.raft_id);
+            let text = format!("replica {} is not being removed", command.raft_id);
             return Err(Rejection::Invalid(text));
         };
         for replica in &mut shard.replicas {
@@ -263,13 +258,10 @@ impl Metadata {
             ReplicaRole::Voter => {
                 format!("the one on node {} takes no part, and goes instead", heir.node)
             }
-            _ => format!(
-                "node {}, which was to take its place, is away, and no other can",
-                heir.node
-            ),
+            _ => format!("node {}, which was to replace it, is away, and no other can", heir.node),
         };
         let text =
-            format!("the copy of shard {} on node {} stays: {why}", command.shard, leaver.node);
+            format!("the replica of shard {} on node {} stays: {why}", command.shard, leaver.node);
         self.event("copy-stays", command.shard, leaver.node, text);
         Ok(Outcome::Done)
     }
@@ -293,7 +285,7 @@ impl Metadata {
             shard.primary_node = 0;
         }
         shard.epoch += 1;
-        let text = format!("node {node} has no copy of shard {} any more", command.shard);
+        let text = format!("node {node} has no replica of shard {} any more", command.shard);
         self.event("replica-released", command.shard, node, text);
         Ok(Outcome::Done)
     }
@@ -304,7 +296,7 @@ impl Metadata {
         let shard = shard_at_epoch(topology, command.shard, command.expected_epoch)?;
         let other = other_of_two(shard, command.raft_id).map(|other| other.raft_id);
         let Some(former) = other else {
-            let text = format!("shard {} does not consist of two copies", shard.id);
+            let text = format!("shard {} does not consist of two replicas", shard.id);
             return Err(Rejection::Invalid(text));
         };
         let other = shard.replicas.iter_mut().find(|replica| replica.raft_id == former);
@@ -320,7 +312,7 @@ impl Metadata {
         shard.epoch += 1;
         self.last_raft_id = raft_id;
         let text = format!(
-            "shard {} goes on without its copy on node {node}, which then learns again",
+            "shard {} continues without its replica on node {node}, which rejoins as a learner",
             command.shard
         );
         self.event("copy-away", command.shard, node, text);
@@ -335,14 +327,14 @@ impl Metadata {
         let copies = command.copies;
         if copies != 0 && copies != spec.replicas {
             if !COPIES.contains(&copies) {
-                let text = format!("a shard has 1, 2, 3 or 5 copies, not {copies}");
+                let text = format!("a shard has 1, 2, 3 or 5 replicas, not {copies}");
                 return Err(Rejection::Invalid(text));
             }
             if copies as usize > there {
-                let text = format!("{copies} copies need as many nodes, and there are {there}");
+                let text = format!("{copies} replicas need as many nodes, and there are {there}");
                 return Err(Rejection::Invalid(text));
             }
-            changes.push(format!("{copies} instead of {} copies of each shard", spec.replicas));
+            changes.push(format!("{copies} instead of {} replicas of each shard", spec.replicas));
             spec.replicas = copies;
         }
         if command.persistence() != PersistenceMode::Unspecified
@@ -375,7 +367,7 @@ impl Metadata {
         let (kind, what) = match node.duty() {
             NodeDuty::Serves => ("node-serves", "takes part in everything again"),
             NodeDuty::Restarts => ("node-restarts", "is about to restart"),
-            NodeDuty::Drained => ("node-drained", "is drained: its copies move to other nodes"),
+            NodeDuty::Drained => ("node-drained", "is drained: its replicas move to other nodes"),
         };
         self.event(kind, 0, id, format!("node {id} {what}"));
         Ok(Outcome::Done)
@@ -409,5 +401,5 @@ fn reserve(shard: &v1::ShardInfo, raft_id: u64) -> Result<usize, Rejection> {
 }
 
 fn busy(shard: &v1::ShardInfo) -> Rejection {
-    Rejection::Invalid(format!("another copy of shard {} is coming or going", shard.id))
+    Rejection::Invalid(format!("another replica of shard {} is being added or removed", shard.id))
 }

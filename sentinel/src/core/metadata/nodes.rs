@@ -82,7 +82,8 @@ impl Metadata {
             }
         }
         for old in replaced {
-            let text = format!("node {old} is gone: node {id} has its address and another folder");
+            let text =
+                format!("node {old} is gone: node {id} has its address and another data directory");
             self.event("node-replaced", 0, old, text);
         }
         Ok(())
@@ -146,7 +147,7 @@ impl Metadata {
         }
         let former = std::mem::replace(&mut topology.level, level);
         let text = format!(
-            "behaviour level {level}, no more {former}: every node knows it; an older build cannot run any more"
+            "format version {level}, up from {former}: every node supports it; an older build cannot run any more"
         );
         self.event("behaviour-level", 0, 0, text);
         Ok(Outcome::Done)

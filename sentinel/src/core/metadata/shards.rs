@@ -234,7 +234,7 @@ impl Metadata {
         self.last_raft_id = last_raft_id;
         if restores {
             let text = format!(
-                "the only copy of shard {} is gone; node {} restores it from the backups: what was not archived is lost",
+                "the only replica of shard {} is gone; node {} restores it from the backups: what was not archived is lost",
                 command.shard, from.node
             );
             self.event("shard-restoring", command.shard, from.node, text);
@@ -245,7 +245,7 @@ impl Metadata {
             ms => format!("writes answered after {} UTC may be lost", date_and_time(ms)),
         };
         let text = format!(
-            "shard {} was founded anew by an operator, from the copy on node {}: {lost}",
+            "shard {} was reseeded by an operator, from the replica on node {}: {lost}",
             command.shard, from.node
         );
         self.event("shard-refounded", command.shard, from.node, text);

@@ -43,9 +43,9 @@ pub enum Outcome {
 /// Why a command did nothing.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Rejection {
-    #[error("the cluster is already founded")]
+    #[error("the cluster is already bootstrapped")]
     AlreadyFounded,
-    #[error("the cluster is not founded yet")]
+    #[error("the cluster is not bootstrapped yet")]
     NotFounded,
     #[error("the log names another cluster than the configuration")]
     AnotherCluster,
@@ -57,9 +57,9 @@ pub enum Rejection {
     StaleTerm { shard: u32, given: u64, actual: u64 },
     #[error("node {node} runs incarnation {actual} by now, not {given}")]
     StaleIncarnation { node: u64, given: u64, actual: u64 },
-    #[error("node {node} knows no behaviour level above {known}")]
+    #[error("node {node} supports no format version above {known}")]
     UnknownLevel { node: u64, known: u32 },
-    #[error("there is no node {0}, or no more: with an empty data folder it would be a new one")]
+    #[error("there is no node {0}, or no more: with an empty data directory it would be a new one")]
     UnknownNode(u64),
     #[error("there is no shard {0}")]
     UnknownShard(u32),
@@ -305,7 +305,7 @@ impl Metadata {
         let spec = command.spec.clone().unwrap_or_default();
         check_spec(&spec)?;
         let text =
-            format!("cluster founded: {} shard(s), {} replica(s)", spec.shards, spec.replicas);
+            format!("cluster bootstrapped: {} shard(s), {} replica(s)", spec.shards, spec.replicas);
         self.topology_field = Some(v1::Topology {
             cluster_id: command.cluster_id.clone(),
             version: 1,
@@ -328,8 +328,8 @@ impl Metadata {
         }
         let is_empty = own.shards.is_empty();
         if is_empty && !(own.nodes.is_empty() && own.proxies.is_empty()) {
-            let text = "new nodes or proxies have registered since the sentinels lost their data, under ids that \
-                        others have: stop those, empty their folders, and start all sentinels on empty folders again";
+            let text = "new nodes or proxies have registered since the sentinels lost their data, under ids that others \
+             have: stop those, empty their data directories, and start all sentinels on empty ones again";
             return Err(Rejection::Invalid(text.to_owned()));
         }
         self.adopt(heard.clone());
@@ -345,13 +345,14 @@ impl Metadata {
         }
         let (shards, nodes) = (heard.shards.len(), heard.nodes.len());
         let (what, users) = match is_empty {
-            true => ("all sentinels had lost their data", "the founding"),
-            false => {
-                ("the sentinels' folders were older than what the nodes know", "those folders")
-            }
+            true => ("all sentinels had lost their data", "the bootstrap"),
+            false => (
+                "the sentinels' data directories were older than what the nodes know",
+                "those directories",
+            ),
         };
         let text = format!(
-            "{what}: they go on from the nodes' topology, {shards} shard(s) on {nodes} node(s). Users and passwords are \
+            "{what}: they are reseeded from the nodes' topology, {shards} shard(s) on {nodes} node(s). Users and passwords are \
              those of {users} again, and later backups are known only to their store"
         );
         self.event("sentinels-reminded", 0, 0, text);
@@ -401,8 +402,9 @@ impl Metadata {
         };
         self.last_worker_id = next_worker - 1;
         if command.floor > passed {
-            let text = "worker ids go on above those that a shard knows, or may know while it does not serve: \
-                        were the sentinels' folders put back, do others run on copies of them, or were the clocks ahead?";
+            let text = "worker ids continue above those that a shard knows, or may know while it does not serve: were \
+             the sentinels' data directories restored from snapshots, do others run on copies of them, or \
+             were the clocks ahead?";
             self.event("worker-ids-skipped", 0, 0, text.to_owned());
         }
         Ok(Outcome::ProxyRegistered { id, workers })
@@ -506,7 +508,7 @@ impl Metadata {
             }
             // First: the work of parsing grows with the square of the length.
             if change.name.is_empty() || change.name.len() + change.rules.len() > USER_LEN_MAX {
-                let text = "a user needs a name, and rules of a bearable length".to_owned();
+                let text = "a user needs a name, and rules that are not too long".to_owned();
                 return Err(Rejection::Invalid(text));
             }
             if let Err(error) = acl::User::parse(&change.rules) {

@@ -268,7 +268,7 @@ fn contrary_orders_about_copies_wait_for_each_other() {
     apply(&mut state, copies(1)).unwrap();
     let fewer = GiveUpPlace { shard: 1, expected_epoch: 3, raft_id: 2 };
     let refused = apply(&mut state, Command::GiveUpPlace(fewer)).unwrap_err().to_string();
-    assert!(refused.contains("coming or going"), "{refused}");
+    assert!(refused.contains("being added or removed"), "{refused}");
     let many = apply(&mut state, copies(4));
     assert_matches!(many, Err(Rejection::Invalid(_)));
 }

@@ -66,7 +66,7 @@ impl Drafts {
             None => "is not known to the sentinel that leads now",
             Some(draft) if now > draft.made_at + LIFETIME => "has expired after an hour",
             Some(draft) if draft.premises != Premises::of(view) => {
-                "has expired, since slots, copies, nodes or settings have changed"
+                "has expired, since slots, replicas, nodes or settings have changed"
             }
             Some(draft) => return Ok(draft.plan.clone()),
         };

@@ -80,7 +80,7 @@ pub fn plan(
             if let Some(bytes) = crate::core::memory::shortfall(&view.topology, &staying, maxmemory)
             {
                 return Err(format!(
-                    "the nodes of the other shards can bear {0} MiB of data, less than maxmemory: lower it first with `holdfast resize --memory {0}mb`",
+                    "the nodes of the other shards can hold {0} MiB of data, less than maxmemory: lower it first with `holdfast resize --memory {0}mb`",
                     bytes >> 20
                 ));
             }
@@ -97,7 +97,7 @@ pub fn plan(
         Some(Order::MoveSlots(wanted)) => {
             (format!("slots to shard {:#}", wanted.to()), chosen(view, wanted)?)
         }
-        _ => return Err("this build does not know the order".to_owned()),
+        _ => return Err("this build does not know the request".to_owned()),
     };
     let transfers = weights.in_order(shards, &weights.transfers(&moves));
     let resharding = v1::Resharding {
@@ -139,7 +139,7 @@ fn place(view: &ClusterView, count: u32) -> Result<Vec<PlacedShard>, String> {
     let present: Vec<Vec<NodeId>> = topology.shards.iter().map(nodes).collect();
     let copies = topology.spec.as_ref().map_or(0, |spec| spec.replicas);
     let placed = place_beside(&sites, &present, count, copies).ok_or_else(|| {
-        format!("{copies} copies need {copies} nodes, and {} are up: start more", sites.len())
+        format!("{copies} replicas need {copies} nodes, and {} are up: start more", sites.len())
     })?;
     let stores = |id: &NodeId| topology.stores_backups(*id);
     let is_backed_up = |nodes: &Vec<NodeId>| nodes.iter().any(stores);
@@ -243,7 +243,7 @@ pub fn describe(view: &ClusterView, plan: &BeginResharding) -> Vec<String> {
     let mut steps = Vec::new();
     for (id, placed) in (plan.last_shard_id + 1..).zip(&plan.added) {
         let nodes: Vec<String> = placed.nodes.iter().map(u64::to_string).collect();
-        steps.push(format!("shard {id} is founded on node(s) {}", nodes.join(", ")));
+        steps.push(format!("shard {id} is created on node(s) {}", nodes.join(", ")));
     }
     steps.extend(plan.resharding.transfers.iter().map(
         |v1::SlotTransfer { from, to, first, last, bytes }| {

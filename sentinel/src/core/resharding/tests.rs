@@ -229,7 +229,7 @@ fn what_cannot_work_is_refused() {
     set(&mut view, "maxmemory", 1_000 * MIB);
     assert!(refusal(&view).contains("share of maxmemory"));
     view.nodes.remove(&NodeId(3));
-    assert!(refusal(&view).contains("3 copies need 3 nodes"));
+    assert!(refusal(&view).contains("3 replicas need 3 nodes"));
 }
 
 #[test]
