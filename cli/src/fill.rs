@@ -288,7 +288,7 @@ fn mark_text(what: &str, setbacks: &Setbacks) -> String {
     format!("{what}{BY}{}{AFTER}{}", claim::new_owner(), setbacks.0)
 }
 
-/// `None`: an earlier build has set it.
+/// `None`: the text is not one of [`mark_text`].
 fn setbacks_in(mark: &str) -> Option<Setbacks> {
     let (_, rest) = mark.rsplit_once(BY)?.1.split_once(AFTER)?;
     Some(Setbacks(rest.split(';').next()?.to_owned()))

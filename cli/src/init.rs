@@ -211,10 +211,7 @@ impl InitArgs {
         }
         let first = cluster.uris.first().and_then(|uri| Uri::parse(uri).ok()?.password);
         let asked = self.password.as_ref().filter(|password| !password.is_empty());
-        // Earlier builds did not encode it.
-        let is_plain =
-            |asked| cluster.uris.iter().any(|uri| uri.contains(&format!("//default:{asked}@")));
-        if asked.is_some_and(|asked| Some(asked) != first.as_ref() && !is_plain(asked)) {
+        if asked.is_some_and(|asked| Some(asked) != first.as_ref()) {
             wrong.push("--password was another one".to_owned());
         }
         // Docker compose has stopped the processes by now, and starts them only if this succeeds.

@@ -356,11 +356,9 @@ impl Storage for GroupStorage {
                 .iter()
                 .any(|list| list.contains(&to));
         // The genesis state is offered, since a leader that needs the receiver's acknowledgement for its
-        // first commit will never have another. But earlier builds take only a real checkpoint.
-        if !usable || meta.index == StoredState::GENESIS {
-            self.snapshot_wanted.set(true);
-        }
+        // first commit will never have another.
         if !usable {
+            self.snapshot_wanted.set(true);
             return Err(raft::Error::Store(StorageError::SnapshotTemporarilyUnavailable));
         }
         let mut snapshot = Snapshot::default();

@@ -638,7 +638,7 @@ async fn receive(shared: &Arc<Shared>, stream: Socket, stranger: Stranger) -> io
         return Err(invalid("wrong cluster or secret"));
     }
     // Its probes would be answered and its messages dropped, and the sender would never look the name up again.
-    if ![0, cfg.own].contains(&hello.to_node) {
+    if hello.to_node != cfg.own {
         return Err(invalid("meant for another peer"));
     }
     if lock(&shared.last_starts).get(&hello.from_node).is_some_and(|last| hello.incarnation < *last)

@@ -263,7 +263,7 @@ fn hello(epoch: u64) -> PeerHello {
         cluster_id: Bytes::from_static(CLUSTER),
         secret: Bytes::from_static(SECRET),
         from_node: 9,
-        to_node: 0,
+        to_node: 1,
         incarnation: 1,
         epoch,
         urgent: true,
@@ -350,7 +350,7 @@ fn a_peer_of_another_founding_is_not_heard() {
     write(&mut early, &frame(2));
     assert!(is_closed(&mut early));
     assert!(is_closed(&mut of(8, 2)));
-    // One of an earlier build does not tell.
+    // A peer that has no topology yet sends 0.
     for (count, founding) in [(2, 7), (3, 0)] {
         let mut peer = of(founding, count as u64 + 1);
         write(&mut peer, &frame(3));

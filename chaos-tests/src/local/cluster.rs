@@ -335,8 +335,8 @@ impl<'a> Configs<'a> {
             "control-listen": self.at(name, NODE_CONTROL),
             "metrics-listen": self.at(name, ADMIN),
         });
-        // Every other node is as on a large machine, unless an earlier build has to understand the file.
-        if name.ends_with(['2', '4', '6', '8']) && self.shape.builds[0] == self.shape.builds[1] {
+        // Every other node is as on a large machine.
+        if name.ends_with(['2', '4', '6', '8']) {
             node["loops"] = json!(2);
         }
         node

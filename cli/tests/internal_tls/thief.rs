@@ -66,23 +66,31 @@ struct Scene {
 impl Scene {
     /// Raft's ports never answer; they hang up on whom they do not listen to.
     async fn cannot_vote(&self) {
-        let hello = |from_node| {
+        let hello = |from_node, to_node| {
             let (cluster_id, secret) =
                 (self.topology.cluster_id.clone(), self.secret.clone().into());
-            let hello =
-                v1::PeerHello { cluster_id, secret, from_node, epoch: 1, ..Default::default() };
+            let hello = v1::PeerHello {
+                cluster_id,
+                secret,
+                from_node,
+                to_node,
+                epoch: 1,
+                ..Default::default()
+            };
             [&(hello.encoded_len() as u32).to_be_bytes()[..], &hello.encode_to_vec()].concat()
         };
-        for (addr, role, member) in [
-            (&self.topology.nodes[0].peer_addr, Role::Node, &self.node),
-            (&self.topology.sentinels[0].peer_addr, Role::Sentinel, &self.sentinel),
+        let (node, sentinel) = (&self.topology.nodes[0], &self.topology.sentinels[0]);
+        for (addr, to, role, member) in [
+            (&node.peer_addr, node.id, Role::Node, &self.node),
+            (&sentinel.peer_addr, sentinel.id, Role::Sentinel, &self.sentinel),
         ] {
             for (id, intruder) in [(97, &self.thief), (98, &Mtls::default())] {
-                let answer = timeout(LIMIT / 4, exchange(intruder, addr, role, &hello(id))).await;
+                let answer =
+                    timeout(LIMIT / 4, exchange(intruder, addr, role, &hello(id, to))).await;
                 assert_eq!(answer, Ok(None), "a {role} listens to an intruder");
             }
             let moment = Duration::from_millis(300);
-            assert!(timeout(moment, exchange(member, addr, role, &hello(99))).await.is_err());
+            assert!(timeout(moment, exchange(member, addr, role, &hello(99, to))).await.is_err());
         }
     }
 

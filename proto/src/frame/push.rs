@@ -91,7 +91,7 @@ impl<'a> Registration<'a> {
 pub enum Source {
     /// PUBLISH: number `number` of a worker (the id of its first session). The numbers below
     /// `oldest` have their answer and are not sent again. `client` tells the worker's clients apart
-    /// ([`Source::client_of`]); 0: an older proxy does not say.
+    /// ([`Source::client_of`]).
     Worker { worker: u64, client: u32, number: u64, oldest: u64 },
     /// A log entry of a shard (transactions, scripts, keyspace events): its `ordinal`th message.
     /// The pairs grow: `index` is the entry's place in the shard's history.
@@ -121,8 +121,7 @@ pub struct Message<'a> {
 
 /// Set in the source's id for [`Source::Log`].
 const SOURCE_LOG: u64 = 1 << 63;
-/// Worker ids stay within these bits of the source's id; the client stands above them. An older
-/// proxy takes each client for a worker of its own, which is all that it needs to deliver a number once.
+/// Worker ids stay within these bits of the source's id; the client stands above them.
 const WORKER_BITS: u32 = 40;
 const CLIENT_MAX: u32 = (1 << (63 - WORKER_BITS)) - 1;
 const FLAG_SHARDED: u8 = 1 << 0;
@@ -414,15 +413,5 @@ mod tests {
                 assert_eq!(Message::decode(&out[..cut]), Err(FrameError::Short));
             }
         }
-    }
-
-    #[test]
-    fn a_message_of_an_older_proxy_names_no_client() {
-        let mut old = [7u64, 5, 4].map(u64::to_le_bytes).concat();
-        old.extend_from_slice(b"\0\x01\0\0\0chello");
-        let source = Source::Worker { worker: 7, client: 0, number: 5, oldest: 4 };
-        let message =
-            Message { source, sharded: false, resent: false, channel: b"c", payload: b"hello" };
-        assert_eq!(Message::decode(&old), Ok(message));
     }
 }

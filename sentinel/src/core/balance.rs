@@ -699,8 +699,6 @@ mod tests {
             ([Some(1), Some(2), Some(2)], None),
             // No proxy runs.
             ([Some(0); 3], None),
-            // An earlier build.
-            ([None, Some(2), Some(2)], None),
         ] {
             let mut view = three_nodes();
             for second in 1..=5 {

@@ -29,7 +29,8 @@ impl World {
     }
 
     fn message(&mut self, link: usize, number: u64, channel: &str, payload: &str) {
-        let source = Source::Worker { worker: 77, client: 0, number, oldest: 1 };
+        // Each from a client of its own, so that they may come in any order.
+        let source = Source::Worker { worker: 77, client: number as u32, number, oldest: 1 };
         self.message_of(link, source, false, channel, payload);
     }
 
@@ -190,7 +191,7 @@ fn a_link_with_messages_for_very_many_is_read_in_turns() {
     let mut input = BytesMut::new();
     for number in 1..=3000 {
         let (source, mut message) =
-            (Source::Worker { worker: 77, client: 0, number, oldest: 1 }, BytesMut::new());
+            (Source::Worker { worker: 77, client: 1, number, oldest: 1 }, BytesMut::new());
         Message { source, sharded: false, resent: false, channel: b"c", payload: b"" }
             .encode(&mut message);
         Response::Message { message: message.freeze() }.encode(&mut input);

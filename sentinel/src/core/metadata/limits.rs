@@ -61,7 +61,7 @@ pub(super) fn check_length(spec: &v1::ClusterSpec) -> Result<(), Rejection> {
     if fits { Ok(()) } else { Err(Rejection::SpecTooLong { len }) }
 }
 
-/// Before the log only: earlier builds have accepted more, and must be able to come down from there.
+/// Checked before the log only, so concurrent changes can pass the limit. One that adds no rules is always taken.
 pub(super) fn check_rules(
     before: &v1::ClusterSpec,
     after: &v1::ClusterSpec,

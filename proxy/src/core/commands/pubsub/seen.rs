@@ -81,9 +81,6 @@ impl Seen {
         if message.resent {
             self.repeated.insert(id, now_us);
         }
-        if client == 0 {
-            return true;
-        }
         let latest =
             self.latest.entry((worker, client, Slot::of_key(message.channel))).or_default();
         *latest = number.max(*latest);
