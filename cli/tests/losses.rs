@@ -634,7 +634,7 @@ async fn a_copy_of_a_node_that_lives_takes_nothing_from_it() {
         assert!(!ended.status.success());
         // Where sentinels are slow to answer, the copied folder is found to be an old one first.
         let said = text(&ended.stderr);
-        let is_old = data == "copied" && said.contains("a later state of this data folder");
+        let is_old = data == "copied" && said.contains("a later state of this data directory");
         assert!(said.contains("used twice") || is_old, "{said}");
     }
     cluster.wait_healthy(LIMIT).await.unwrap();

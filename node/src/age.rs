@@ -202,8 +202,8 @@ pub(crate) async fn run(node: Arc<NodeShared>, mut age: Age, mut inquiry: Inquir
             Ok(false) => {}
             Ok(true) => {
                 return node.stop.fatal(
-                    "the sentinels remember a later state of this data folder. Start the node on the right one, or \
-                     on this one again: its copies are then made anew",
+                    "the sentinels remember a later state of this data directory. Start the node on the right one, or \
+                     on this one again: its replicas are then rebuilt",
                 );
             }
             Err(error) => return node.stop.fatal(format!("write {FILE}: {error}")),

@@ -201,7 +201,7 @@ impl Archiver {
             // The first piece makes its folder. Otherwise the log is kept until a listing has shown what the store has.
             ensure!(
                 folder.is_none() || now_at == folder,
-                "the folder of the archive was replaced during an upload"
+                "the archive's directory was replaced during an upload"
             );
             shared.note_archived(next.before.0);
         }
@@ -229,8 +229,8 @@ impl Archiver {
         let archived = archive.as_ref().map_or(known, ShardLog::end);
         let archived = archived.map(|(index, term)| (LogIndex(index), Term(term)));
         let parted = format!(
-            "the archive has entries that this replica has not. If all machines were put back to an earlier state, or a \
-             recovery went on from one: move the folder {} out of the store, keep it, and make a backup",
+            "the archive has entries that this replica has not. If all machines were restored from a snapshot, or a \
+             recovery went on from one: move the directory {} out of the store, keep it, and make a backup",
             self.cluster_id
         );
         let (log, read) = (self.node.log.clone(), self.piece_reader());
@@ -275,7 +275,7 @@ impl Archiver {
         };
         ensure!(
             !log.is_foreign_to(shard, &own, &backups),
-            "the archive is of another cluster that was founded with this id. If this is the one that is to go on: move the \
+            "the archive is of another cluster that was bootstrapped with this id. If this is the one that is to go on: move the \
              folder {} out of the store, keep it, and make a backup",
             self.cluster_id
         );

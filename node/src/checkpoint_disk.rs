@@ -65,8 +65,8 @@ impl Scratch for Writer {
     }
 
     fn load(&self, config: EngineConfig) -> anyhow::Result<Engine> {
-        let file = self.read_back().context("open the state that is repacked")?;
-        Engine::load(config, Growing(file)).context("load the state that is repacked")
+        let file = self.read_back().context("open the state being defragmented")?;
+        Engine::load(config, Growing(file)).context("load the state being defragmented")
     }
 }
 

@@ -207,7 +207,7 @@ fn check_room(room: &Room, wanted: u64, privileged: bool) -> io::Result<()> {
     if left > wanted {
         return Ok(());
     }
-    Err(io::Error::new(io::ErrorKind::StorageFull, "the disk has no room for it"))
+    Err(io::Error::new(io::ErrorKind::StorageFull, "too little free disk space for it"))
 }
 
 /// Before a checkpoint is written: an error if it would not fit, even without older ones. The estimate of its length may be

@@ -77,7 +77,7 @@ impl NodeControl for Handlers {
     ) -> Result<Response<v1::OrderReply>, Status> {
         let request = request.into_inner();
         self.check(&request.secret)?;
-        let order = request.order.ok_or_else(|| Status::unimplemented("an unknown order"))?;
+        let order = request.order.ok_or_else(|| Status::unimplemented("an unknown request"))?;
         let (asker, answer) = oneshot::channel();
         let shard = ShardId(request.shard);
         let mut patience = ORDER_TIMEOUT;
@@ -351,7 +351,7 @@ impl Service<http::Request<Body>> for Services {
                 tracing::warn!(
                     ?sentinel,
                     count,
-                    "an order is refused: the topology has no sentinel at that address"
+                    "a request is refused: the topology has no sentinel at that address"
                 );
             }
             let refusal = Status::unavailable("this node follows sentinels at other addresses");

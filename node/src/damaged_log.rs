@@ -37,7 +37,7 @@ pub(crate) fn open_store(
     if !SideRecord::condemn_all(folder, &aside)? {
         return Err(error);
     }
-    tracing::error!(%error, kept_in = %aside.display(), "the log is given up: its replicas are made anew");
+    tracing::error!(%error, kept_in = %aside.display(), "the log is given up: its replicas are rebuilt");
     RaftEngineStore::give_up(folder, &aside, &error)?;
     open()
 }

@@ -7,7 +7,7 @@ use std::path::Path;
 /// Reads folders, so it may block.
 pub(crate) fn render(data_dir: &Path) -> String {
     let mut page = Page::default();
-    page.gauge("holdfast_disk_used_bytes", "Size of the data folder.").is(size(data_dir));
+    page.gauge("holdfast_disk_used_bytes", "Size of the data directory.").is(size(data_dir));
     if let Some(bytes) = swapped() {
         page.gauge("holdfast_swapped_bytes", "Memory of the process that is in swap.").is(bytes);
     }

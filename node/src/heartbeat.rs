@@ -126,7 +126,7 @@ async fn answer(
         };
         // It would take this node for its own of the same number, and give it orders.
         let is_foreign = topology.borrow().founding().differs_from(Founding(request.founding));
-        anyhow::ensure!(!is_foreign, "another founding of the cluster");
+        anyhow::ensure!(!is_foreign, "another bootstrap of the cluster");
         // Their connections may get through, and this node's to them not.
         if request.topology_version > topology.borrow().version {
             node.misses_topology.notify_one();

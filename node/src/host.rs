@@ -351,8 +351,8 @@ impl Host {
         self.executors.insert(shard, thread.go_on(execute));
         if status.put_back {
             let text = format!(
-                "the data folder of node {:#} is in an earlier state than it once was. Its copy of shard {shard:#} has no \
-                 vote, and is made anew if the others serve; if they cannot, see `holdfast recover {shard:#}`",
+                "the data directory of node {:#} is in an earlier state than it once was. Its replica of shard {shard:#} has no \
+                 vote, and is rebuilt if the others serve; if they cannot, see `holdfast recover {shard:#}`",
                 self.node.node
             );
             tracing::warn!(%shard, %raft_id, text);
@@ -418,7 +418,7 @@ impl Host {
         tokio::task::spawn_blocking(move || {
             match disk.destroy(shard) {
                 Ok(()) => {
-                    tracing::info!(%shard, "its copy is elsewhere now: removed from the disk")
+                    tracing::info!(%shard, "its replica is elsewhere now: removed from the disk")
                 }
                 // The next start tries again, and whoever comes to this place removes it first.
                 Err(error) => tracing::warn!(%shard, %error, "removing a former replica failed"),

@@ -35,7 +35,7 @@ pub enum DataDirError {
     #[error("data-dir {path}: {source}")]
     Io { path: PathBuf, source: std::io::Error },
     #[error(
-        "{0}: delete that file. The folder then counts as an old one: an only copy needs `holdfast recover`, and loses nothing by it"
+        "{0}: delete that file. The data directory then counts as an old one: an only replica needs `holdfast recover`, and loses nothing by it"
     )]
     Starts(String),
     #[error("data-dir {0} is in use by another process")]
@@ -43,11 +43,11 @@ pub enum DataDirError {
     #[error("data-dir {path} belongs to another cluster ({found}, this one is {wanted})")]
     OtherCluster { path: PathBuf, found: String, wanted: String },
     #[error(
-        "data-dir {path}: {IDENTITY} is damaged, or this is the folder of a sentinel: {reason}"
+        "data-dir {path}: {IDENTITY} is damaged, or this is the data directory of a sentinel: {reason}"
     )]
     Damaged { path: PathBuf, reason: String },
     #[error(
-        "data-dir {path} was used, and {lacks} is missing or unreadable: put it back, or start with an empty folder, without what only this node has"
+        "data-dir {path} was used, and {lacks} is missing or unreadable: restore it, or start with an empty data directory, without what only this node has"
     )]
     Incomplete { path: PathBuf, lacks: &'static str },
     #[error(
@@ -55,7 +55,7 @@ pub enum DataDirError {
     )]
     OtherLog { path: PathBuf, is: &'static str },
     #[error(
-        "data-dir {0} is not the folder that the log in its raft/ belongs to. Is the right disk mounted here? If that folder is lost, move the files out of raft/"
+        "data-dir {0} is not the data directory that the log in its raft/ belongs to. Is the right disk mounted here? If that directory is lost, move the files out of raft/"
     )]
     LogWithoutFolder(PathBuf),
 }
@@ -111,7 +111,7 @@ impl DataDir {
         {
             return Ok(false);
         }
-        tracing::error!("{RECORD} is missing or damaged: the replicas of this node are made anew");
+        tracing::error!("{RECORD} is missing or damaged: the replicas of this node are rebuilt");
         SideRecord::condemn_found(&folder, &mut log).map(|()| true)
     }
 
@@ -261,8 +261,8 @@ impl IdentityKeeper {
         if is_missing && now >= since + patience {
             self.missing_since = None;
             match durable::replace(&file, &self.text) {
-                Ok(()) => tracing::warn!("{IDENTITY} was deleted or emptied, and is put back"),
-                Err(error) => tracing::debug!(%error, "{IDENTITY} cannot be put back"),
+                Ok(()) => tracing::warn!("{IDENTITY} was deleted or emptied, and is recreated"),
+                Err(error) => tracing::debug!(%error, "{IDENTITY} cannot be recreated"),
             }
         }
     }

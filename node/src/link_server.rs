@@ -271,7 +271,7 @@ pub(crate) fn take_hello(node: &NodeShared, buffer: &mut BytesMut) -> anyhow::Re
 /// Nodes, shards and slots epochs of two foundings have the same numbers: the worker would go by the slots and users of another cluster.
 fn check_founding(node: &NodeShared, workers: Founding) -> anyhow::Result<()> {
     let is_foreign = workers.differs_from(node.links.founding());
-    anyhow::ensure!(!is_foreign, "another founding of the cluster");
+    anyhow::ensure!(!is_foreign, "another bootstrap of the cluster");
     Ok(())
 }
 

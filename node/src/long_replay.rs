@@ -12,7 +12,7 @@ use holdfast_proto::ids::ShardId;
 use std::path::Path;
 
 #[derive(Debug, thiserror::Error)]
-#[error("repack the state")]
+#[error("defragment the state")]
 pub(crate) struct NotRepacked;
 
 pub(crate) struct LongReplay<'a> {
@@ -53,13 +53,13 @@ impl<'a> LongReplay<'a> {
 
     fn repack(&self, replay: &mut Replay) -> anyhow::Result<()> {
         let shard = self.shard;
-        tracing::warn!(%shard, "deleted values have left too much room: the state is repacked");
+        tracing::warn!(%shard, "deleted values have fragmented the memory: the state is defragmented");
         let written = Writer::create(self.folder, &format!("repacked-{shard}"))
             .and_then(|mut writer| replay.write_file(|slice| writer.write(slice)).map(|()| writer));
         // The memory may do all the same, and the disk for the final state.
-        let Ok(writer) = written
-            .inspect_err(|error| tracing::error!(%shard, %error, "the state cannot be repacked"))
-        else {
+        let Ok(writer) = written.inspect_err(
+            |error| tracing::error!(%shard, %error, "the state cannot be defragmented"),
+        ) else {
             return Ok(());
         };
         replay.reload(|config| {

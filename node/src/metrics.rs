@@ -96,7 +96,7 @@ fn write_process(page: &mut Page, node: &NodeShared) {
     )
     .is(log.last_write_us() as f64 / 1e6);
     page.counter("holdfast_incarnation", "Starts on this data directory.").is(node.incarnation);
-    page.gauge("holdfast_disk_left_bytes", "Room on the disk of the data folder.")
+    page.gauge("holdfast_disk_left_bytes", "Free disk space for the data directory.")
         .is(node.room.left());
     let help = "How far this machine's clock is ahead of most of the cluster's.";
     page.gauge("holdfast_clock_ahead_seconds", help).is(node.clock.machine_ahead_ms() as f64 / 1e3);

@@ -167,7 +167,8 @@ impl Node {
         faults::start(Some(&config.data_dir)).map_err(anyhow::Error::msg)?;
         // Ahead of everything that writes: there may be no other room.
         room::remove_leftovers(&config.data_dir).context("remove what was not finished")?;
-        let room = Room::of_folder(&config.data_dir, RESERVE_BYTES).context("look for room")?;
+        let room = Room::of_folder(&config.data_dir, RESERVE_BYTES)
+            .context("check the free disk space")?;
         crate::allocator::spill::place_in(&config.data_dir);
         let identity = data.identity(&config.cluster_id.0)?;
         data.check_log(&identity.instance)?;
@@ -179,7 +180,7 @@ impl Node {
             .build()
             .context("start the control runtime")?;
         let mut age = Age::read(&data.path, &identity.instance, data.count_start()?)
-            .context("read the age of the data folder")?;
+            .context("read the age of the data directory")?;
         room.find_log(&data.raft_dir());
         let remounted = holdfast_platform::mounts::has_changed(&data.raft_dir(), &boot_id()?);
         mark::judge_folders(data.shard_dirs(), remounted);
@@ -371,8 +372,8 @@ impl Joining<'_> {
         let mut inquiry = Inquiry::begin(&sentinels, &identity.instance, last_raft_id);
         // Who answers later is heard while the node runs.
         let _ = tokio::time::timeout(SENTINELS_TIMEOUT, inquiry.hear_enough(age)).await;
-        if age.compare(&inquiry.known, false).context("note the age of the data folder")? {
-            tracing::warn!("the sentinels remember a later state of this data folder");
+        if age.compare(&inquiry.known, false).context("note the age of the data directory")? {
+            tracing::warn!("the sentinels remember a later state of this data directory");
         }
         let patience = if inquiry.has_answer() { SENTINELS_TIMEOUT } else { Duration::ZERO };
         let info = v1::NodeInfo {
@@ -452,8 +453,8 @@ fn stay_refused(error: anyhow::Error, data: &DataDir, start: Start) -> anyhow::E
     match starts::take_back(&data.path, start) {
         Ok(()) if is_stranger || data.shard_dirs().next().is_none() => error,
         Ok(()) => error.context(
-            "the sentinels do not take this data folder. If `holdfast status` shows that its shards serve with their keys, the node \
-             gets new copies with an empty one",
+            "the sentinels do not take this data directory. If `holdfast status` shows that its shards serve with their keys, the node \
+             gets new replicas with an empty one",
         ),
         Err(failure) => error.context(failure),
     }
@@ -492,7 +493,7 @@ async fn stay_registered(
             |node: &v1::NodeInfo| node.id == info.id && node.incarnation > info.incarnation;
         if topology.borrow().nodes.iter().any(is_later) {
             return stop.fatal(
-                "a copy of this data folder has been started in this node's place. End that one, and start this one again",
+                "a copy of this data directory has been started in this node's place. End that one, and start this one again",
             );
         }
         tracing::warn!("another node has this one's address for the sentinels: registering again");

@@ -294,7 +294,7 @@ impl ReplicaDisk for DataDisk {
         let term = Term(what.replica.origin.map_or(0, |origin| origin.term));
         let config = self.backups.config()?;
         let kept =
-            Kept::find(&self.data.kept_dir(), shard, term).context("read the folder `kept`")?;
+            Kept::find(&self.data.kept_dir(), shard, term).context("read the directory `kept`")?;
         // One value may be too much between two looks at the memory.
         std::fs::create_dir_all(&folder)?;
         let tries = Loads::of(&folder.join(RESTORING), Life::of_this_process()?)?;
@@ -316,7 +316,9 @@ impl ReplicaDisk for DataDisk {
 
     fn destroy(&self, shard: ShardId) -> anyhow::Result<()> {
         self.keep_only_copy(shard).with_context(|| {
-            format!("{shard}: its former only copy is here, and stays until its data can be kept")
+            format!(
+                "{shard}: its former only replica is here, and stays until its data can be kept"
+            )
         })?;
         self.log.destroy(shard);
         let folder = self.folder(shard);
@@ -479,7 +481,7 @@ fn restore_if_due(node: &NodeShared, disk: &dyn ReplicaDisk, what: &Opening) -> 
         disk.restore(&node.cluster_id, what)?;
     if from_kept {
         let text = format!(
-            "nothing had taken the place of the only copy of shard {shard:#}: it goes on from what was kept, and nothing is lost that the copy had"
+            "nothing had replaced the only replica of shard {shard:#}: it goes on from what was kept, and nothing is lost that the replica had"
         );
         let report = HostEvent::Report { shard, kind: "only-copy-back", text };
         node.consensus.send(ToConsensus::Tell(report));
@@ -555,7 +557,7 @@ fn find(
     }
     if put_back && stored.as_ref().is_none_or(|stored| stored.raft_id != raft_id) {
         // It would begin anew, under an id that may have made promises.
-        return Err(OpenError::Amnesia("its data folder is from before it came".to_owned()));
+        return Err(OpenError::Amnesia("its data directory is from before it came".to_owned()));
     }
     if let Some(former) = stored.take_if(|stored| stored.raft_id != raft_id) {
         tracing::info!(%shard, former = %former.raft_id, now = %raft_id, "replica was replaced");

@@ -20,7 +20,7 @@ pub(crate) fn waits_for(
             // Nobody counts on one that is in reserve, or leaves.
             _ => return None,
         };
-        Some(format!("its copy of shard {} to {to}", shard.id))
+        Some(format!("its replica of shard {} to {to}", shard.id))
     })
 }
 
@@ -41,7 +41,7 @@ mod tests {
             assert_eq!(waits_for(&topology, NodeId(3), status), None);
             waits_for(&topology, NodeId(2), status)
         };
-        assert_eq!(waits(ReplicaRole::Voter, None).unwrap(), "its copy of shard 4 to be loaded");
+        assert_eq!(waits(ReplicaRole::Voter, None).unwrap(), "its replica of shard 4 to be loaded");
         assert!(waits(ReplicaRole::Voter, Some(true)).unwrap().ends_with("catch up"));
         assert!(waits(ReplicaRole::Learner, Some(false)).unwrap().ends_with("get its vote"));
         assert_eq!(waits(ReplicaRole::Voter, Some(false)), None);

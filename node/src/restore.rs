@@ -198,11 +198,11 @@ pub(crate) fn run(
             None,
         )),
         _ if kept.is_none() && is_misdated(&backups) && backup != known.backup(&backups) => Some((
-            "the dates of its backups contradict their logs, which decide: if the cluster was put back, abandoned writes are back",
+            "the dates of its backups contradict their logs, which decide: if the cluster was restored from a snapshot, abandoned writes are back",
             backups.iter().max_by_key(|backup| backup.begun_ms),
         )),
         _ if kept.is_none() && chain.is_empty() && backup.is_some_and(is_strange) => Some((
-            "the sentinels do not know its backup: if the cluster ran on other folders when that was made, the present writes are missing",
+            "the sentinels do not know its backup: if the cluster ran on other data directories when that was made, the present writes are missing",
             known.backup(&backups),
         )),
         _ => None,

@@ -80,7 +80,7 @@ fn a_node_is_not_ready_before_its_copy_counts() {
         replica.set_role(holdfast_proto::v1::ReplicaRole::Learner);
     });
     cluster.start_node(3);
-    says(&cluster, 3, "its copy of shard 1 to get its vote");
+    says(&cluster, 3, "its replica of shard 1 to get its vote");
 }
 
 #[test]

@@ -263,7 +263,7 @@ fn a_follower_without_room_for_a_checkpoint_gets_a_shorter_one_when_the_data_shr
     disks.put_ballast(small as usize - 1, left as usize / MIB - 35);
     cluster.start_node(small);
     wait_until("its fetch to fail", Duration::from_secs(30), || {
-        cluster.log(small).contains("the disk has no room for it")
+        cluster.log(small).contains("too little free disk space for it")
     });
     assert!(!cluster.log(small).contains("nearly full"), "it has tried it");
     for number in 0..12 {

@@ -233,7 +233,7 @@ fn a_worker_of_another_founding_is_not_served() {
     let connect = |worker, founding| Link::of_founding(&addr, 1, worker, founding);
     let mut early = connect(2, 8).unwrap();
     cluster.change_topology(|topology| topology.spec.as_mut().unwrap().hash_seed = 7);
-    let is_refused = || connect(3, 8).is_err_and(|it| it.to_string().contains("another founding"));
+    let is_refused = || connect(3, 8).is_err_and(|it| it.to_string().contains("another bootstrap"));
     wait_until("it is refused", PATIENCE, is_refused);
     assert!(connect(3, 7).is_ok() && connect(3, 0).is_ok());
     early.send(&Request::Ping { nonce: 1 }).unwrap();

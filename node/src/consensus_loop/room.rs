@@ -432,7 +432,7 @@ impl Group {
         }
         self.disks.fled_at = Some(now);
         let done = self.replica.transfer_leader(now, to);
-        tracing::warn!(shard = %self.shard(), %to, ?done, "no room here, handing leadership over");
+        tracing::warn!(shard = %self.shard(), %to, ?done, "low on disk space, handing leadership over");
     }
 
     fn refuse_writes(&self, shell: &Shell, out: bool) {
@@ -446,7 +446,7 @@ impl Group {
         let (kind, text) = if out {
             ("disk-full", "writes are refused: the disks of its replicas are full")
         } else {
-            ("disk-has-room", "writes are taken again: the disks have room")
+            ("disk-has-room", "writes are accepted again: the disks have free space")
         };
         tracing::warn!(%shard, text);
         shell.event(HostEvent::Report { shard, kind, text: text.to_owned() });

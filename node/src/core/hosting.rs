@@ -312,7 +312,7 @@ impl Hosting {
                 let told = self.told.entry(raft_id).or_default();
                 if told.len() < REASONS_TOLD_MAX && told.insert(reason.clone()) {
                     let text = format!(
-                        "the copy of shard {shard:#} on node {node:#} does not open, and is tried again: {reason}"
+                        "the replica of shard {shard:#} on node {node:#} does not open, and is tried again: {reason}"
                     );
                     out.push(Effect::Report { shard, kind: "replica-does-not-open", text });
                 }

@@ -347,7 +347,7 @@ impl Executor {
             self.checkpoint.want_behind(entry.index);
         }
         if verdict == Verdict::Late {
-            self.begin_again(index, "it had executed a record that is set aside");
+            self.begin_again(index, "it had executed a record that is quarantined");
         }
     }
 
@@ -380,7 +380,7 @@ impl Executor {
     #[cold]
     pub(super) fn break_off(&mut self, place: Place, went_first: bool) {
         let shard = self.shared.shard;
-        tracing::error!(%shard, index = %place.index, record = place.record, "a record is broken off: the replica begins again");
+        tracing::error!(%shard, index = %place.index, record = place.record, "a record is aborted: the replica begins again");
         (self.torn, self.stopped) = (true, true);
         crate::allocator::spill::abandon_entry();
         self.mark.blame_for_slowness(self.shared.overdue.has_read());

@@ -169,7 +169,7 @@ impl Executor {
         self.checkpoint.note_peak();
         self.repack.due = Some(Waste::Dire);
         let text = format!(
-            "node {node:#} had too little memory for entry {index} of shard {shard:#}: {} MiB lie in a file until the copy is repacked",
+            "node {node:#} had too little memory for entry {index} of shard {shard:#}: {} MiB lie in a file until the replica is defragmented",
             bytes >> 20
         );
         tracing::warn!(%shard, text);
@@ -238,7 +238,7 @@ impl Executor {
 
     fn repack(&mut self) {
         let (shard, node, begun) = (self.shared.shard, self.node.node, clock::instant());
-        tracing::warn!(%shard, "deleted values have left too much room: the replica is repacked");
+        tracing::warn!(%shard, "deleted values have fragmented the memory: the replica is defragmented");
         self.replies.flush();
         crate::allocator::surges::hand_on();
         self.shared.loads.store(true, Ordering::Relaxed);
@@ -253,8 +253,8 @@ impl Executor {
                 allocator::look();
                 self.note_memory();
                 let text = format!(
-                    "node {node:#} was short of memory because of what deleted values had left: it has loaded its copy of \
-                     shard {shard:#} anew, in {:.1?}",
+                    "node {node:#} was short of memory because of fragmentation: it has defragmented its replica of \
+                     shard {shard:#} by reloading it, in {:.1?}",
                     clock::since(begun)
                 );
                 let report = HostEvent::Report { shard, kind: "repacked", text };
@@ -262,7 +262,7 @@ impl Executor {
             }
             Err(error) => {
                 self.repack.failed = Some((clock::instant(), clock::since(begun)));
-                tracing::error!(%shard, %error, "the replica cannot be repacked");
+                tracing::error!(%shard, %error, "the replica cannot be defragmented");
             }
         }
         self.shared.loads.store(false, Ordering::Relaxed);

@@ -64,7 +64,7 @@ impl DataDisk {
         let fate = match self.replay_to_keep(shard, &stored, log, config, is_only, may_be_last) {
             Ok(None) => return Ok(()),
             Ok(Some((kept, left_out))) => format!(
-                "What that copy had is kept on node {node:#} in {}, which `holdfast import` reads{}",
+                "What that replica had is kept on node {node:#} in {}, which `holdfast import` reads{}",
                 kept.file().display(),
                 match left_out {
                     0 => String::new(),
@@ -76,7 +76,7 @@ impl DataDisk {
             Err(error) if may_be_last && may_be_read_later(&error) => {
                 if lock(&self.waiting).insert(shard) {
                     let text = format!(
-                        "shard {shard:#} waits until node {node:#} can keep the data of its former only copy: {error:#}. If it serves elsewhere by now, the node tries again at its next start"
+                        "shard {shard:#} waits until node {node:#} can keep the data of its former only replica: {error:#}. If it serves elsewhere by now, the node tries again at its next start"
                     );
                     self.report(shard, "only-copy-waits", text);
                 }
@@ -85,16 +85,16 @@ impl DataDisk {
             Err(error) => {
                 let aside = kept::put_aside(&self.data.kept_dir(), &stored, &self.folder(shard))?;
                 format!(
-                    "That copy cannot be read ({error:#}); its checkpoints are kept on node {node:#} in {}",
+                    "That replica cannot be read ({error:#}); its checkpoints are kept on node {node:#} in {}",
                     aside.display()
                 )
             }
         };
         let text = if is_only {
-            format!("shard {shard:#} was given up while its only copy was away. {fate}")
+            format!("shard {shard:#} was given up while its only replica was away. {fate}")
         } else {
             format!(
-                "a former copy of shard {shard:#} is back while most present ones are away, or were made of backups. {fate}"
+                "a former replica of shard {shard:#} is back while most present ones are away, or were made of backups. {fate}"
             )
         };
         self.report(shard, "only-copy-kept", text);
@@ -133,7 +133,7 @@ impl DataDisk {
             std::thread::scope(|scope| {
                 let thread = thread.spawn_scoped(scope, keep)?;
                 if !progress.watch(&running) {
-                    tracing::error!(%shard, "a record of a former copy does not come to an end: this process ends");
+                    tracing::error!(%shard, "a record of a former replica does not come to an end: this process ends");
                     holdfast_platform::faults::end_this_process();
                 }
                 thread.join().unwrap_or_else(|_| anyhow::bail!("its log cannot be applied"))

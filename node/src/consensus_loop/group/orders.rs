@@ -78,7 +78,7 @@ impl Group {
                 let standstill = self.handle.shared.standstill().filter(|_| self.leads);
                 match self.impasse.order(LogIndex(order.index), standstill) {
                     true => Ok(()),
-                    false => refused("it does not stand still there".to_owned()),
+                    false => refused("apply is not stalled at that entry".to_owned()),
                 }
             }
             // It comes late: the group has let go whom it is about.
@@ -138,7 +138,7 @@ impl Group {
             return Err((format!("replica {listed} is in the topology"), Duration::ZERO));
         }
         if self.absent != lost {
-            tracing::warn!(%shard, ?lost, "going on without the other copy");
+            tracing::warn!(%shard, ?lost, "going on without the other replica");
             self.absent = lost;
         }
         if self.leads { Ok(()) } else { self.campaign(now) }

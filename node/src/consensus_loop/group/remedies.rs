@@ -136,7 +136,7 @@ impl Group {
     fn spare_others(&mut self, now: Duration, shell: &Shell, why: Why) {
         self.last_decision = self.last_decision.or_else(|| {
             let at = self.decide_attempt(now, shell, why)?;
-            tracing::warn!(shard = %self.shard(), %at, ?why, "a record is given up before the others try it");
+            tracing::warn!(shard = %self.shard(), %at, ?why, "a record is quarantined before the others try it");
             Some(at)
         });
         let waits = match self.last_decision {
@@ -260,7 +260,7 @@ impl Group {
                 {
                     shared.backlog.inherit(self.term, index, index);
                 }
-                tracing::warn!(%shard, %index, record, ?proposed, "a record is set aside");
+                tracing::warn!(%shard, %index, record, ?proposed, "a record is quarantined");
             }
             Some(WayOut::HandOver(to)) => {
                 let ordered = self.replica.transfer_leader(now, to);
@@ -312,11 +312,11 @@ impl Group {
             let entry = decision.entry(level, shared.cluster_time_ms());
             let propose = if is_own { Replica::propose } else { Replica::propose_remedy };
             if !may || propose(&mut self.replica, now, entry).is_err() {
-                tracing::info!(shard = %shared.shard, index = %first.index, "a backlog cannot be put off now");
+                tracing::info!(shard = %shared.shard, index = %first.index, "a backlog cannot be deferred now");
                 return false;
             }
             let (shard, index) = (shared.shard, first.index);
-            tracing::warn!(%shard, %index, record = first.record, "a backlog is put off");
+            tracing::warn!(%shard, %index, record = first.record, "a backlog is deferred");
             if self.backlog_reported.is_none_or(|at| now >= at + BACKLOG_REPORT_PAUSE) {
                 self.backlog_reported = Some(now);
                 let text = "writes have held the shard for seconds (SLOWLOG names them), or taken far more memory than \
