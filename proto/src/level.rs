@@ -8,9 +8,9 @@ pub fn describe_unknown(level: impl Into<u64>) -> String {
     let level = level.into();
     match level < LEVEL_MIN.into() {
         true => {
-            format!("behaviour level {level}, which only builds up to the release ea595525 read")
+            format!("format version {level}, which only builds up to the release ea595525 read")
         }
-        false => format!("behaviour level {level}, which only a newer build knows"),
+        false => format!("format version {level}, which only a newer build knows"),
     }
 }
 

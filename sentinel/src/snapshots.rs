@@ -122,7 +122,7 @@ mod tests {
         });
         snapshots.save(LogIndex(9), &state.encode_snapshot()).unwrap();
         let error = snapshots.load(LogIndex(9), &Cipher::default()).unwrap_err();
-        assert!(error.to_string().contains("behaviour level 32"), "{error}");
+        assert!(error.to_string().contains("format version 32"), "{error}");
         assert_eq!(error.kind(), io::ErrorKind::Other);
     }
 

@@ -530,7 +530,7 @@ fn a_checkpoint_of_an_unknown_level_is_refused() {
     for level in [1, crate::LEVEL_MIN - 1, crate::LEVEL + 1] {
         let error = load(level, 5).unwrap_err();
         assert!(error.needs_another_build(), "{error}");
-        assert!(error.to_string().contains(&format!("behaviour level {level},")), "{error}");
+        assert!(error.to_string().contains(&format!("format version {level},")), "{error}");
     }
     assert_eq!(load(1, 0).unwrap(), crate::LEVEL_MIN, "a shard without entries");
 }
