@@ -261,7 +261,13 @@ impl Driver {
                 return Ok(false);
             }
             Next::Become(place) => {
-                tracing::info!(standing = place.standing.as_str_name(), raft_id = %place.raft_id, "new part");
+                let what = match place.standing {
+                    Standing::Founder => "ready to bootstrap the cluster",
+                    Standing::Member => "joining the other sentinels as a new member",
+                    Standing::Lost => "this sentinel's data are out of date, and are discarded",
+                    Standing::New | Standing::Unspecified => "starting without data",
+                };
+                tracing::info!(raft_id = %place.raft_id, "{what}");
                 self.folder.take_place(place)?;
                 if place.standing == Standing::Lost {
                     self.disk = load(&mut self.folder)?;

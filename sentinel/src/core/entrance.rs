@@ -269,7 +269,9 @@ impl Entrance {
                     "sentinel {silent}, who may have the cluster's metadata: its own data are lost"
                 )
             }
-            _ if silent.is_empty() => "the other sentinels to found the cluster with".to_owned(),
+            _ if silent.is_empty() => {
+                "the other sentinels to bootstrap the cluster with".to_owned()
+            }
             _ => format!(
                 "sentinel {silent}, who may have the cluster's metadata; a new cluster begins when all \
                  sentinels are there"
