@@ -85,7 +85,8 @@ pub fn find(topology: &Topology, text: &str) -> Result<u64, String> {
     if let Some(node) = found.or_else(|| topology.nodes.iter().find(numbered)) {
         return Ok(node.id);
     }
-    let names: Vec<String> = topology.nodes.iter().map(|node| name_of(topology, node)).collect();
+    let current = topology.nodes.iter().filter(|node| !is_gone(node));
+    let names: Vec<String> = current.map(|node| name_of(topology, node)).collect();
     Err(format!("no node is called '{text}'; there are {}", names.join(", ")))
 }
 
@@ -128,6 +129,8 @@ mod tests {
         assert_eq!(annotate(&topology, "node 2 is gone"), "node-4 (former, id 2) is gone");
         assert_eq!(annotate(&topology, "on node(s) 3, 1"), "on node-4, node-3");
         assert_eq!(name(&topology, 5), "h:5", "two have its name");
+        let error = find(&topology, "db9").unwrap_err();
+        assert!(error.ends_with("there are node-3, node-4, h:4, h:5"), "{error}");
     }
 
     #[test]
