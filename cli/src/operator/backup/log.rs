@@ -50,7 +50,7 @@ pub(super) async fn run(args: &LogArgs, cluster: &ClusterArgs) -> anyhow::Result
         until_ms: time(&args.until)?.unwrap_or(u64::MAX),
         limit: args.limit,
     };
-    let spans = past.spans();
+    let (spans, until_ms) = (past.spans(), wanted.until_ms);
     let look = move || match past.logs.is_empty() {
         // The moments of backups are shown also without their key.
         true => Ok(Vec::new()),
@@ -72,7 +72,20 @@ pub(super) async fn run(args: &LogArgs, cluster: &ClusterArgs) -> anyhow::Result
         let until = args.zone.show(span.until_ms);
         say!("any moment from {from} to {until} can be restored");
     }
-    let mut rows = table(["entry", "time", "database", "command", "user", "by way of"]);
+    if found.is_empty() {
+        // A span of one moment is a backup that the archived log has not reached.
+        let logged = spans.iter().filter(|span| span.from_ms < span.until_ms);
+        match logged.map(|span| span.until_ms).max() {
+            Some(end_ms) if end_ms >= until_ms => say!("no match"),
+            Some(end_ms) => {
+                let end = args.zone.show(end_ms);
+                say!("no match up to {end}; newer commands may not be archived yet");
+            }
+            None => say!("no match; commands may not be archived yet"),
+        }
+        return Ok(());
+    }
+    let mut rows = table(["entry", "time", "database", "command", "user", "proxy"]);
     for found in &found {
         rows.add_row([
             found.entry(),
@@ -83,9 +96,9 @@ pub(super) async fn run(args: &LogArgs, cluster: &ClusterArgs) -> anyhow::Result
             proxy(found),
         ]);
     }
-    if !found.is_empty() {
-        say!("\n{rows}\n\n`holdfast restore --before ENTRY` goes back to just before one of them");
-    }
+    say!("\n{rows}\n");
+    say!("`holdfast restore --before ENTRY --only '*'` brings back the missing keys");
+    say!("`holdfast restore --before ENTRY --replace CLUSTER-ID` rolls all data back");
     Ok(())
 }
 
