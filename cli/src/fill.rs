@@ -339,7 +339,10 @@ async fn is_empty(target: &Target, what: &str, present: &Setbacks) -> anyhow::Re
         Some(mark) => {
             bail!("the cluster has a part of something else ({mark}); FLUSHALL removes it")
         }
-        None if keys > 0 => bail!("the cluster has {keys} keys already; it must be empty"),
+        None if keys > 0 => bail!(
+            "the cluster has {keys} keys already; it must be empty. With `holdfast restore`, `--only '*'` \
+             brings back the missing keys instead, and `--replace CLUSTER-ID` rolls all data back"
+        ),
         None => Ok(true),
     }
 }

@@ -228,7 +228,7 @@ async fn ask_to_finish(
     if without_source && State::read_all(&mut caller).await?.is_empty() {
         let count = finish::without_state(&mut caller, cluster).await?;
         let note = format!(
-            "no import is known, but {count} keys had their expiry deferred by one; their expiry times are restored"
+            "no import is known, but {count} keys had their expiry deferred by an earlier import; their expiry times are restored"
         );
         if cluster.json {
             say!("{}", serde_json::json!({ "finished": true, "note": note }));

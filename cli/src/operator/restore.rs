@@ -30,7 +30,10 @@ use std::time::Instant;
 /// Digits of a cluster's id that name it well enough.
 const CONFIRMED_BY: usize = 6;
 
-/// Load a backup, or everything as it was at some moment, into an empty cluster.
+/// Load a backup, or everything as it was at some moment.
+///
+/// In a cluster that has keys, `--only '*'` brings back the missing ones, and `--replace` rolls all
+/// data back. Without either, the cluster must be empty.
 ///
 /// A new cluster also gets the users, settings and clients' CA of the one that made the backup.
 #[derive(clap::Args)]
@@ -152,7 +155,10 @@ pub(super) async fn run(args: &RestoreArgs, cluster: &ClusterArgs) -> anyhow::Re
         });
         say!("{value}");
     } else if args.keeps_existing() {
-        say!("restored those of {} keys that were not there, in {seconds:.1} s", HumanCount(keys));
+        say!(
+            "{} keys matched: restored the missing ones and left existing ones unchanged, in {seconds:.1} s",
+            HumanCount(keys)
+        );
     } else {
         say!("restored {} keys in {seconds:.1} s", HumanCount(keys));
     }
