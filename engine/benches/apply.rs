@@ -137,7 +137,7 @@ impl Bench {
             self.time_ms += 1;
             let count = BATCH as u32;
             let header = BatchHeader {
-                level: holdfast_engine::LEVEL,
+                level: holdfast_engine::LOG_FIRST,
                 count,
                 time_ms: self.time_ms,
                 seed: self.time_ms,

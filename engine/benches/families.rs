@@ -155,7 +155,7 @@ impl Bench {
         self.time_ms += 1;
         let count = records.len() as u32;
         let batch = BatchHeader {
-            level: holdfast_engine::LEVEL,
+            level: holdfast_engine::LOG_FIRST,
             count,
             time_ms: self.time_ms,
             seed: self.time_ms,

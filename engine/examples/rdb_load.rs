@@ -60,7 +60,7 @@ fn make(file: &str, keys: u64, len: usize) -> Result<(), Box<dyn std::error::Err
             body_len: body.len() as u32,
         };
         let batch = BatchHeader {
-            level: holdfast_engine::LEVEL,
+            level: holdfast_engine::LOG_FIRST,
             count: 1,
             time_ms: 1_700_000_000_000 + i,
             seed: i,

@@ -55,7 +55,8 @@ impl Engine {
         let mut digest = Digest::new();
         if from == AuditPosition::default() {
             self.digest_rest(&mut digest);
-            digest.number(self.space.growth.taken);
+            // Where a primary executes first, the count is each replica's own.
+            digest.number(if self.space.executes_first() { 0 } else { self.space.growth.taken });
         }
         let mut left = budget;
         let AuditPosition { db, slot, mut cursor } = from;

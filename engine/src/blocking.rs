@@ -146,6 +146,8 @@ pub(crate) struct Waiters {
     resumed: Option<u64>,
     /// Those that the current record runs again because their time has come, in the order in which they blocked.
     looking: Vec<u64>,
+    /// Those whose tag, suspension or time to be looked at the current record has changed.
+    updated: BTreeSet<u64>,
     /// While a waiter runs: the bytes that those of this record may still claim, or get for their groups.
     pub(crate) claims_left: Option<usize>,
     /// When one has run: the elements of wide entries of streams that it went through, and what its names are worth in those.
@@ -236,7 +238,42 @@ impl Waiters {
     }
 
     fn named_mut(&mut self, name: WaiterName) -> Option<&mut Waiter> {
-        self.waiters.get_mut(self.by_name.get(&name)?)
+        let order = self.find(name)?;
+        self.updated.insert(order);
+        self.waiters.get_mut(&order)
+    }
+
+    pub(crate) fn take_updated(&mut self) -> BTreeSet<u64> {
+        std::mem::take(&mut self.updated)
+    }
+
+    /// Repeats what the primary has changed about a waiter.
+    pub(crate) fn update(
+        &mut self,
+        name: WaiterName,
+        tag: u64,
+        suspended: bool,
+        look_again_ms: Option<u64>,
+    ) {
+        let Some(order) = self.find(name) else { return };
+        self.set_look_again(order, look_again_ms);
+        if let Some(waiter) = self.waiters.get_mut(&order) {
+            (waiter.tag, waiter.suspended) = (tag, suspended);
+        }
+    }
+
+    pub(crate) fn remove_named(&mut self, name: WaiterName) -> Option<Waiter> {
+        self.remove(self.find(name)?)
+    }
+
+    /// For a replica: the log says whom a record has woken.
+    #[inline]
+    pub(crate) fn forget_wakeups(&mut self) {
+        if !self.is_empty() {
+            while self.take_ready().is_some() {}
+            self.replaced.clear();
+            self.updated.clear();
+        }
     }
 
     /// Those of other workers than these that are not suspended. Those of the present ones are not looked at.
@@ -277,6 +314,7 @@ impl Waiters {
             self.ready.clear();
             self.is_ready.clear();
             self.replaced.clear();
+            self.updated.clear();
         }
         Some(waiter)
     }
@@ -288,6 +326,7 @@ impl Waiters {
             self.deadlines.remove(&(at, order));
         }
         waiter.request.look_again_ms = look_again_ms;
+        self.updated.insert(order);
         if let Some(at) = waiter.request.wake_ms() {
             self.deadlines.insert((at, order));
         }

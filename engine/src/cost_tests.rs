@@ -78,7 +78,7 @@ fn a_search_that_is_given_up_costs_the_same_whatever_it_has_met() {
             out_of_memory: false,
             blocked: None,
         };
-        command::lookup(b"keys", crate::LEVEL)
+        command::lookup(b"keys", crate::LOG_FIRST)
             .unwrap()
             .run(&mut ctx, &[b"keys", pattern.as_bytes()]);
         client.engine.space.charged
@@ -350,7 +350,7 @@ fn writes_behind_long_replies_are_put_off() {
     client.run("SETRANGE long 20000000 x");
     let mut statuses = |seed, seqs: std::ops::Range<u64>| {
         let batch = BatchHeader {
-            level: crate::LEVEL,
+            level: crate::LOG_FIRST,
             count: 9,
             time_ms: client.time_ms,
             seed,
@@ -372,7 +372,7 @@ fn writes_behind_long_replies_are_put_off() {
 fn long_replies_that_may_differ_have_a_bound_too() {
     let mut client = Client::new();
     client.run("SETRANGE long 60000000 x");
-    let (level, time_ms) = (crate::LEVEL, client.time_ms);
+    let (level, time_ms) = (crate::LOG_FIRST, client.time_ms);
     let batch = BatchHeader { level, count: 7, time_ms, seed: 1, grow_to: 0 };
     let mut out = Outcomes::new();
     for (index, read) in (0..).zip(["GET long"; 6].into_iter().chain(["STRLEN long"])) {

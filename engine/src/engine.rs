@@ -1,10 +1,14 @@
 //! The engine: applies records of the log and answers reads.
 
+mod apply;
+mod execute;
 mod own_records;
 mod reads;
 mod records;
+mod repair;
 mod waiters;
 
+pub use execute::{Allowance, Execution};
 pub use records::visit_loaded_code;
 
 use crate::audit::digest_entry;
@@ -48,6 +52,7 @@ pub struct Engine {
     expiry_cycle: ExpiryCycle,
     /// Where commands are evaluated on values of several shards; empty between them.
     pub(crate) scratch: Option<Box<Self>>,
+    stale: Option<repair::Stale>,
 }
 
 /// How a read ended.
@@ -55,6 +60,8 @@ pub struct Engine {
 pub enum ReadOutcome {
     /// The reply was appended.
     Done,
+    /// The reply was appended, but tells of batches that are not committed. It must not leave before they are.
+    Dirty,
     /// The read saw a key that is due by `now_ms` but not by the applied time. A replica whose
     /// cluster time is behind could still show it later, so the caller gets a cluster time of at
     /// least `now_ms` applied (a Tick record) and reads again. Nothing was appended.
@@ -126,6 +133,7 @@ impl Engine {
             overdue: Arc::default(),
             expiry_cycle: ExpiryCycle::default(),
             scratch: None,
+            stale: None,
         }
     }
 
@@ -143,6 +151,13 @@ impl Engine {
         body: &[u8],
         out: &mut Outcomes,
     ) {
+        if batch.level >= crate::EXECUTE_FIRST {
+            return self.apply_executed(batch, index, header, body, out);
+        }
+        if self.is_stale() {
+            // Its successor has not switched yet, and such a record does not say which keys it depends on.
+            self.give_up_repair();
+        }
         hash::enter(self.cfg.hash_seed);
         self.time_ms = batch.time_ms;
         self.space.level = batch.level;
@@ -171,12 +186,18 @@ impl Engine {
                 index,
                 position: 0,
             };
-            self.execute(place, header, body, out, &mut position);
+            self.execute_logged(place, header, body, out, &mut position);
         }
         self.space.no_touch = false;
         if !self.space.waiters.is_empty() {
             self.serve_waiters(batch.seed, index, &mut position, out);
+            self.space.waiters.take_updated();
         }
+        self.end_record(out);
+    }
+
+    #[inline]
+    fn end_record(&mut self, out: &mut Outcomes) {
         self.space.end_lookups(&self.cfg.limits);
         self.space.scripting.end_record();
         if !self.space.effects.list.is_empty() {
@@ -205,6 +226,10 @@ impl Engine {
             Reply::new(&mut out.buf, false).error(error);
             self.lanes.keep(header.slot, header.worker, Kept::from_bytes(&out.buf[start..]));
             out.finish(header.worker, header.tag, AnswerStatus::Reply, start);
+        }
+        if batch.level >= crate::EXECUTE_FIRST {
+            // Waiters are woken by records of their own.
+            return;
         }
         let is_exec = header.op == RecordOp::Exec;
         for waiter in self.space.waiters.remove_everyone() {
@@ -357,6 +382,11 @@ impl Engine {
     /// From now on `busy` tells what script runs, and may end one that only reads.
     pub fn report_scripts_to(&mut self, busy: Arc<BusyScript>) {
         self.space.scripting.busy = Some(busy);
+    }
+
+    /// Gives a primary's scripts and transactions the process to ask.
+    pub fn serve_in(&mut self, server: Option<Arc<dyn crate::Server>>) {
+        self.space.server = server;
     }
 
     /// For an engine that shares its process with others.

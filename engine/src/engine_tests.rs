@@ -41,7 +41,7 @@ type Answer = (u64, AnswerStatus, String);
 impl Client {
     fn new() -> Self {
         Self {
-            level: crate::LEVEL,
+            level: crate::LOG_FIRST,
             grow_to: u64::MAX,
             engine: Engine::new(EngineConfig::default()),
             time_ms: 1_000_000,
@@ -193,7 +193,7 @@ fn a_refused_record_takes_its_place_and_ends_waits() {
     );
     let header = client.header(RecordOp::Command, 2);
     let time_ms = client.time_ms + 1;
-    let batch = BatchHeader { level: crate::LEVEL, count: 1, time_ms, seed: 0, grow_to: 0 };
+    let batch = BatchHeader { level: crate::LOG_FIRST, count: 1, time_ms, seed: 0, grow_to: 0 };
     client.out.clear();
     client.engine.refuse(&batch, &header, "ERR no", &mut client.out);
     let answered: Vec<_> = client.out.iter().map(|(c, text)| (c.tag, text.to_vec())).collect();

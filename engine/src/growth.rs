@@ -108,6 +108,16 @@ impl Growth {
         }
     }
 
+    /// A primary has measured what was added since the count was `taken_before`. The limit moves by the error of the count,
+    /// so that what is overwritten needs no room, and what takes more than it seemed to does.
+    #[inline]
+    pub(crate) fn correct(&mut self, taken_before: u64, added: i64) {
+        if self.limit > NO_GROWTH {
+            let error = self.taken.wrapping_sub(taken_before) as i64 - added;
+            self.limit = self.limit.saturating_add_signed(error).max(NO_GROWTH + 1);
+        }
+    }
+
     /// The count without [`Self::of_overhead`].
     #[inline]
     pub(crate) fn of_texts(&self) -> u64 {

@@ -365,6 +365,11 @@ impl Lanes {
         }
     }
 
+    /// For a repair. Worker ids that were seen here stay used.
+    pub(crate) fn take_all_of(&mut self, other: Self) {
+        *self = Self { last_worker: self.last_worker.max(other.last_worker), ..other };
+    }
+
     /// Puts back a lane from a checkpoint.
     pub(crate) fn restore(&mut self, slot: Slot, lane: Lane) {
         let kept = lane.kept_memory();

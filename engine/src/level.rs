@@ -11,9 +11,14 @@
 //!    table of commands.
 //! 3. Record the new level (`engine/tests/levels`): from then on a test replays it with every build.
 
-pub use holdfast_proto::level::LEVEL_MIN;
+pub use holdfast_proto::level::{EXECUTE_FIRST, LEVEL_MIN};
 
 /// The highest level that this build knows.
 ///
 /// 34: an import's transaction ends at its first write that fails; worker ids carry a nonce, and are retired by their number.
-pub const LEVEL: u16 = 34;
+///
+/// 35: [`EXECUTE_FIRST`]. From here on only a change in what a write command does needs a level.
+pub const LEVEL: u16 = 35;
+
+/// The last level under which [`Engine::apply`](crate::Engine::apply) takes requests as they come from clients.
+pub const LOG_FIRST: u16 = EXECUTE_FIRST - 1;

@@ -16,6 +16,15 @@ impl Rng {
         Self { state }
     }
 
+    /// One that goes on as the generator whose [`Self::seed`] this is.
+    pub(crate) fn from_seed(state: u64) -> Self {
+        Self { state }
+    }
+
+    pub(crate) fn seed(&self) -> u64 {
+        self.state
+    }
+
     pub(crate) fn next(&mut self) -> u64 {
         self.state = self.state.wrapping_add(0xa076_1d64_78bd_642f);
         mix(self.state, self.state ^ 0xe703_7ed1_a0b4_28db)

@@ -2,6 +2,7 @@
 
 use crate::checkpoint::CheckpointStep;
 use crate::overdue::Overdue;
+use crate::replication::effects::{self, Step};
 use crate::{Engine, EngineConfig, LEVEL, LEVEL_MIN, MoveError, Outcomes, ReplyBounds};
 use holdfast_proto::frame::{
     BATCH_HEADER_LEN, BatchHeader, RECORD_HEADER_LEN, RecordHeader, SetAside, sets_aside,
@@ -63,6 +64,16 @@ pub fn records(
         Ok(Record { number, header, body: body.ok_or(unreadable)? })
     });
     Ok((batch, records))
+}
+
+/// The commands in the body of an `Effects` record, each with its database, as RESP arrays.
+pub fn calls(body: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
+    effects::steps(body).filter_map(|step| match step {
+        Step::Call { call, command } | Step::Serve { call, command, .. } => {
+            Some((call.db, command))
+        }
+        _ => None,
+    })
 }
 
 /// An engine on its way through a log.

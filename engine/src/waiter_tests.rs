@@ -290,7 +290,7 @@ fn suspended_waits_that_come_again_within_a_backlog_are_served() {
     client.worker = 2;
     client.next = 1;
     assert_eq!(client.run("RPUSH k x y"), ":2\r\n");
-    let (level, time_ms) = (crate::LEVEL, client.time_ms);
+    let (level, time_ms) = (crate::LOG_FIRST, client.time_ms);
     let batch = BatchHeader { level, count: 2, time_ms, seed: 1, grow_to: u64::MAX };
     for seq in 1..=2 {
         let header = client.header(RecordOp::Command, seq);

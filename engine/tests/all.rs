@@ -7,6 +7,7 @@ mod hash_fields;
 mod hyperloglog;
 mod odd_payloads;
 mod redis_files;
+mod replication;
 mod scripts;
 mod stream_memory;
 mod stream_progress;

@@ -47,7 +47,7 @@ impl Client {
         let mut reply = Vec::new();
         let read = self.engine.read(self.time_ms, 0, false, ReadOp::Command, body, &mut reply);
         match read {
-            ReadOutcome::Done => reply,
+            ReadOutcome::Done | ReadOutcome::Dirty => reply,
             ReadOutcome::Expired | ReadOutcome::NotReadOnly => self.apply(body),
         }
     }
@@ -73,7 +73,7 @@ impl Client {
             body_len: body.len() as u32,
         };
         let batch =
-            BatchHeader { level: holdfast_engine::LEVEL, count: 1, time_ms, seed, grow_to: 0 };
+            BatchHeader { level: holdfast_engine::LOG_FIRST, count: 1, time_ms, seed, grow_to: 0 };
         self.out.clear();
         self.engine.apply(&batch, 0, &header, body, &mut self.out);
         let (completion, payload) = self.out.iter().next().expect("a record is answered");

@@ -133,7 +133,8 @@ pub enum AnswerStatus {
     Gap = 2,
     /// The lane is unknown and seq is not 1, or the worker is retired; not executed *now*.
     SessionExpired = 3,
-    /// Not executed, seq not used, because others have to come first. Send again later.
+    /// Not executed, seq not used, because others have to come first. Send again later; or, if the payload is
+    /// [`BUSY_SCRIPT`] or [`BUSY_FUNCTION`], give the client that.
     Busy = 4,
     /// A slot is frozen by a move, or the request was routed by a map that is not the shard's; not executed, seq not
     /// used. Send again, where the topology says then.

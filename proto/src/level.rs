@@ -3,6 +3,10 @@
 /// The level of the release ea595525, and of a shard without entries. No release has logged anything under a lower one.
 pub const LEVEL_MIN: u16 = 33;
 
+/// From this level on a primary executes requests before it logs them, and the log carries what happened. Before it,
+/// the log carries the requests, and every replica executes them.
+pub const EXECUTE_FIRST: u16 = 35;
+
 /// For messages about data of a level that this build does not apply.
 pub fn describe_unknown(level: impl Into<u64>) -> String {
     let level = level.into();

@@ -272,6 +272,8 @@ settings! {
     save: SavePoints = cluster("save", Kind::SavePoints, "");
     /// Bytes that a script may hold; 0: by the smallest node.
     script_memory_max: usize = operator("script-memory-max", Memory(0, 128 * MIB), "0");
+    /// Seconds after which a script is stopped, and its writes are dropped; 0: never.
+    script_time_max: u32 = operator("script-time-max", Integer(0, 86_400), "300");
     /// Whether clients may run scripts.
     scripting: bool = operator("scripting", Kind::Bool, "yes");
     /// The services that `SENTINEL MASTERS` lists; each is this cluster.

@@ -22,9 +22,13 @@ pub struct Command {
 }
 
 impl Command {
-    /// The commands of a record; several of a transaction, none of the shard's own.
+    /// The commands of a record: the writes of a transaction or script, and none of the shard's own.
     pub fn of(record: &Record<'_>) -> Vec<Self> {
         match record.header.op {
+            RecordOp::Effects => {
+                let calls = holdfast_engine::replay::calls(record.body);
+                calls.filter_map(|(_, call)| Self::parse(call)).map(|(one, _)| one).collect()
+            }
             _ if record.header.worker == WorkerId::SHARD => Vec::new(),
             RecordOp::Command => Self::parse(record.body).map(|(one, _)| one).into_iter().collect(),
             RecordOp::Exec => Self::of_transaction(record.body).unwrap_or_default(),

@@ -3,7 +3,7 @@
 use super::stream::Command;
 use anyhow::bail;
 use bytes::{Bytes, BytesMut};
-use holdfast_engine::{Engine, EngineConfig, LEVEL, Outcomes, ReadOutcome};
+use holdfast_engine::{Engine, EngineConfig, LOG_FIRST, Outcomes, ReadOutcome};
 use holdfast_proto::frame::{BatchHeader, ReadOp, RecordHeader, RecordOp};
 use holdfast_proto::ids::WorkerId;
 use holdfast_proto::resp::encode;
@@ -58,7 +58,7 @@ impl Scratch {
             body_len: body.len() as u32,
         };
         let batch = BatchHeader {
-            level: LEVEL,
+            level: LOG_FIRST,
             count: 1,
             time_ms: self.time_ms,
             seed: self.seq,

@@ -172,6 +172,29 @@ impl Engine {
     }
 }
 
+/// A checkpoint, made at once, that has only these entries of their databases.
+pub(crate) fn write_partial(engine: &Engine, entries: &[(u16, &Entry)]) -> Vec<u8> {
+    let mut checkpoint = Checkpoint::new(0, &engine.space);
+    sections::write_head(engine, &mut checkpoint.pending);
+    for slot in (0..).map_while(Slot::new) {
+        let lanes = engine.lanes.of_slot(slot);
+        if !lanes.is_empty() {
+            sections::write_lanes(slot, lanes, &mut checkpoint.pending);
+            checkpoint.totals.lanes += lanes.len() as u64;
+        }
+    }
+    for &(db, entry) in entries {
+        // A full checkpoint may be under way, and goes by this mark.
+        let mark = entry.checkpoint();
+        checkpoint.write_entry(db, entry);
+        entry.set_checkpoint(mark);
+    }
+    sections::write_end(&checkpoint.totals, &mut checkpoint.pending);
+    let mut out = Vec::new();
+    checkpoint.hand_out(true, &mut out);
+    out
+}
+
 impl Checkpoint {
     fn new(number: u16, space: &Keyspace) -> Self {
         let mut strings = StringWriter::plain();

@@ -171,7 +171,7 @@ pub(crate) fn write_registered(libraries: &Libraries, out: &mut Vec<u8>) {
     libraries.iter().for_each(|(_, library)| write_functions(&library.functions, out));
 }
 
-fn write_functions(functions: &[Function], out: &mut Vec<u8>) {
+pub(crate) fn write_functions(functions: &[Function], out: &mut Vec<u8>) {
     length(functions.len() as u64, out);
     for function in functions {
         plain_string(&function.name, out);
@@ -320,10 +320,12 @@ impl<'a> Section<'a> {
 
     /// Of one library after the other.
     pub(crate) fn functions(mut self) -> Result<Vec<Vec<Function>>, LoadError> {
-        let library = |section: &mut Self| {
-            (0..section.0.count(3)?).map(|_| section.function()).collect::<Result<_, _>>()
-        };
-        (0..self.0.count(1)?).map(|_| library(&mut self)).collect()
+        (0..self.0.count(1)?).map(|_| self.registered()).collect()
+    }
+
+    /// Of one library.
+    pub(crate) fn registered(&mut self) -> Result<Vec<Function>, LoadError> {
+        (0..self.0.count(3)?).map(|_| self.function()).collect()
     }
 
     fn function(&mut self) -> Result<Function, LoadError> {

@@ -184,7 +184,7 @@ impl World {
         };
         self.time_ms += 1;
         let batch = BatchHeader {
-            level: crate::LEVEL,
+            level: crate::LOG_FIRST,
             count: 1,
             time_ms: self.time_ms,
             seed: 1,

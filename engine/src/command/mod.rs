@@ -179,6 +179,10 @@ pub(crate) struct Registered {
     pub(crate) stores_combined: bool,
     /// See [`replies_alike`].
     pub(crate) replies_alike: bool,
+    /// It runs or manages scripts or functions.
+    pub(crate) is_scripting: bool,
+    /// As a read it observes nothing but the keys that it looks up.
+    pub(crate) reads_by_keys: bool,
 }
 
 impl Registered {
@@ -235,24 +239,40 @@ impl Registered {
 
     /// Runs the command; its reply, be it an error, is written.
     pub(crate) fn run(&self, ctx: &mut Ctx<'_>, args: &[&[u8]]) {
-        let result = if !self.spec.arity_fits(args.len()) {
-            Err(CommandError::Arity(self.spec.name.to_owned()))
+        let result = self.refusal(ctx, args).map_or_else(|| self.perform(ctx, args), Err);
+        self.finish(ctx, result);
+    }
+
+    /// Why the command is not to be performed.
+    #[inline]
+    pub(crate) fn refusal(&self, ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Option<CommandError> {
+        if !self.spec.arity_fits(args.len()) {
+            Some(CommandError::Arity(self.spec.name.to_owned()))
         } else if self.combines && cost::repeats_too_much(&mut ctx.keys, self.spec, args) {
-            Err(CommandError::Text("ERR the same large key is named too often"))
+            Some(CommandError::Text("ERR the same large key is named too often"))
         } else if cost::names_too_many_ids(&mut ctx.keys, self.spec, args) {
-            Err(CommandError::Text("ERR too many IDs for a stream with so few entries"))
-        } else if self.takes_too_much(ctx, args) {
-            Err(CommandError::Text(OUT_OF_MEMORY))
+            Some(CommandError::Text("ERR too many IDs for a stream with so few entries"))
         } else {
-            // What was inserted outside of commands is not this one's.
-            ctx.keys.space().growth.owed = 0;
-            if self.looks_up_elements {
-                ctx.keys.expect_lookups(args[1], args.len() - 1);
-            }
-            let result = (self.run)(ctx, args);
-            ctx.keys.space().growth.settle();
-            result
-        };
+            self.takes_too_much(ctx, args).then_some(CommandError::Text(OUT_OF_MEMORY))
+        }
+    }
+
+    /// For a command without a [refusal](Self::refusal). To be [finished](Self::finish).
+    #[inline]
+    pub(crate) fn perform(&self, ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
+        // What was inserted outside of commands is not this one's.
+        ctx.keys.space().growth.owed = 0;
+        if self.looks_up_elements {
+            ctx.keys.expect_lookups(args[1], args.len() - 1);
+        }
+        let result = (self.run)(ctx, args);
+        ctx.keys.space().growth.settle();
+        result
+    }
+
+    /// Makes an error the reply.
+    #[inline]
+    pub(crate) fn finish(&self, ctx: &mut Ctx<'_>, result: CommandResult) {
         ctx.keys.space().end_command(ctx.limits);
         if let Err(error) = result {
             ctx.blocked = None;
@@ -369,11 +389,14 @@ impl Registry {
     fn add(&mut self, command: &Command) {
         let spec =
             table::lookup(command.name.as_bytes()).expect("every family's command has a spec");
+        let is_scripting = spec.group == table::Group::Scripting;
         let command = Registered {
             combines: cost::combines(spec),
             looks_up_elements: cost::looks_up_elements(spec),
             stores_combined: cost::Repeats::counts(spec),
             replies_alike: replies_alike(spec),
+            is_scripting,
+            reads_by_keys: !is_scripting && !spec.key_specs.is_empty(),
             run: command.run,
             spec,
             readonly: is_readonly(spec),

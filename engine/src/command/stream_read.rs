@@ -393,7 +393,9 @@ fn xreadgroup(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     // The first entry must fit, the others are delivered as far as they do.
     let adds_pending = !request.noack && wanted.iter().any(|it| matches!(it, Wanted::New));
     growth::tolerate(&mut ctx.keys, consumers_bytes + usize::from(adds_pending) * PENDING)?;
-    if adds_pending {
+    // What is delivered must not depend on the memory of one primary.
+    let is_bounded = adds_pending && !ctx.keys.space().executes_first();
+    if is_bounded {
         let more = ctx.keys.space().growth.tolerance() / PENDING;
         allowance.entries_max = allowance.entries_max.min(1 + more);
     }
@@ -442,9 +444,11 @@ fn xreadgroup(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     }
     ctx.keys.space().waiters.claims_left = allowance.claims_left;
     ctx.keys.space().waiters.passed = passed;
-    if adds_pending {
+    if is_bounded {
         growth::tolerate(&mut ctx.keys, allowance.taken.saturating_sub(1) * PENDING)
             .expect("no more are delivered than there is room for");
+    } else if adds_pending {
+        ctx.keys.owe(allowance.taken.saturating_sub(1) * PENDING);
     }
     if served > 0 {
         ctx.reply.finish_map_or_array(whole, served);

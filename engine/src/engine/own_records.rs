@@ -28,7 +28,11 @@ impl Engine {
         match header.op {
             // Whoever applies an audit takes the digest afterwards, and whoever applies entries heeds what is
             // set aside.
-            RecordOp::Tick | RecordOp::Audit | RecordOp::SetAside => {}
+            RecordOp::Tick
+            | RecordOp::Audit
+            | RecordOp::SetAside
+            | RecordOp::Quarantine
+            | RecordOp::Effects => {}
             RecordOp::SetClock => {
                 if let Some(ahead_ms) = body.first_chunk::<8>() {
                     self.space.set_clock(i64::from_le_bytes(*ahead_ms));

@@ -44,13 +44,15 @@ impl Engine {
             Reply::new(out, resp3).error("ERR DB index is out of range");
             return ReadOutcome::Done;
         }
-        match op {
+        let outcome = match op {
             ReadOp::Command => self.read_command(now_ms, db, resp3, &args, out),
             ReadOp::Snapshot => self.read_for_snapshot(now_ms, db, resp3, body, out),
             ReadOp::WatchVersions => self.watch_versions(now_ms, db, &args, out),
             // Messages are handed out by the node; the engine knows no subscribers.
             ReadOp::Publish | ReadOp::NameSlow => ReadOutcome::NotReadOnly,
-        }
+        };
+        let is_dirty = self.space.uncommitted.end_read();
+        if is_dirty && outcome == ReadOutcome::Done { ReadOutcome::Dirty } else { outcome }
     }
 
     fn read_command(
@@ -71,9 +73,10 @@ impl Engine {
         }
         self.commands += 1;
         self.space.searched = 0;
+        self.space.uncommitted.begin_read(command.reads_by_keys);
         let clock = Clock {
             now_ms: now_ms.max(self.time_ms),
-            applied_ms: self.time_ms,
+            applied_ms: self.space.uncommitted.committed_time_ms().unwrap_or(self.time_ms),
             apply: false,
             script: false,
         };
@@ -93,7 +96,10 @@ impl Engine {
         let (saw_due, is_blocked) = (ctx.keys.saw_due(), ctx.blocked.is_some());
         self.space.end_lookups(&self.cfg.limits);
         self.space.scripting.end_record();
-        if saw_due {
+        if saw_due && clock.now_ms == self.time_ms {
+            // An entry has reached that time, but may never be committed.
+            self.space.uncommitted.begin_read(false);
+        } else if saw_due {
             out.truncate(start);
             self.space.effects.list.clear();
             self.space.effects.nested_calls.clear();

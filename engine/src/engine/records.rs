@@ -33,11 +33,11 @@ const REPEATS_TOO_MUCH: &str = "EXECABORT Transaction discarded because of: \
     ERR its commands go through the same large keys too often, split it";
 const REPLY_DROPPED: &str =
     "ERR The transaction was executed, but its reply was dropped: too many long ones are under way";
-const AFTER_FAILURE: &str =
+pub(super) const AFTER_FAILURE: &str =
     "ERR Not executed: an earlier write of the import's transaction has failed";
 
 /// The mark and its expected value, if this is the first command of an import's transaction: see [`IMPORT_MARK`].
-fn import_mark<'a>(first: &[&'a [u8]]) -> Option<(&'a [u8], &'a [u8])> {
+pub(super) fn import_mark<'a>(first: &[&'a [u8]]) -> Option<(&'a [u8], &'a [u8])> {
     let &[b"SET", key, _, b"IFEQ", expected] = first else { return None };
     key.starts_with(IMPORT_MARK.as_bytes()).then_some((key, expected))
 }
@@ -158,7 +158,7 @@ impl Engine {
     }
 
     /// Executes an admitted record, keeps its reply and answers.
-    pub(super) fn execute(
+    pub(super) fn execute_logged(
         &mut self,
         place: Place,
         header: &RecordHeader,
@@ -311,7 +311,7 @@ impl Engine {
 
     /// The error for a command that the shard lacks something for.
     #[inline]
-    fn refusal(&self, place: Place, args: &[&[u8]]) -> Option<&'static str> {
+    pub(super) fn refusal(&self, place: Place, args: &[&[u8]]) -> Option<&'static str> {
         if !place.out_of_memory && !place.no_replicas {
             return None;
         }
@@ -333,7 +333,7 @@ impl Engine {
     }
 
     /// Whether a transaction with this first command is an import's, and its mark has gone on: see [`IMPORT_MARK`].
-    fn is_overtaken(&self, db: u16, first: &[&[u8]]) -> bool {
+    pub(super) fn is_overtaken(&self, db: u16, first: &[&[u8]]) -> bool {
         let Some((key, expected)) = import_mark(first) else {
             return false;
         };
@@ -345,7 +345,7 @@ impl Engine {
         }
     }
 
-    fn writes(&self, args: &[&[u8]]) -> bool {
+    pub(super) fn writes(&self, args: &[&[u8]]) -> bool {
         let args = acl::split_caller(args).1;
         let command = args.first().and_then(|name| command::lookup(name, self.space.level));
         command.is_some_and(|command| command.writes(args, &self.space.scripting))
@@ -374,13 +374,7 @@ impl Engine {
             reply.error(&format!("EXECABORT Transaction discarded because of: {text}"));
             return Some(());
         }
-        let is_script = |args: &SmallVec<_, _>| {
-            let name = acl::split_caller(args).1.first();
-            name.is_some_and(|name| {
-                ["EVAL", "EVALSHA"].iter().any(|it| command::is_option(name, it))
-            })
-        };
-        if !self.space.growth.allow_overdraft() && exec.commands.iter().any(is_script)
+        if !self.space.growth.allow_overdraft() && exec.has_script()
             || self.takes_too_much(place.db, &exec)
         {
             reply.error(&format!("EXECABORT Transaction discarded because of: {OUT_OF_MEMORY}"));
@@ -455,7 +449,7 @@ impl Engine {
     }
 
     /// Nor is what may run out of memory half-way for its [`overhead`](crate::overhead).
-    fn takes_too_much(&mut self, db: u16, exec: &ExecBody<'_>) -> bool {
+    pub(super) fn takes_too_much(&mut self, db: u16, exec: &ExecBody<'_>) -> bool {
         let room = self.space.growth.room_for_overhead();
         if exec.commands.iter().map(|args| Estimate::at_worst(args.len())).sum::<usize>() <= room {
             return false;
@@ -488,7 +482,7 @@ impl Engine {
     }
 
     /// SELECT, which only means something inside EXEC: elsewhere the record names the database.
-    fn selected(&self, args: &[&[u8]]) -> Option<Result<u16, &'static str>> {
+    pub(super) fn selected(&self, args: &[&[u8]]) -> Option<Result<u16, &'static str>> {
         let &[name, db] = args else { return None };
         if !name.eq_ignore_ascii_case(b"select") {
             return None;
@@ -527,19 +521,28 @@ pub fn visit_loaded_code(op: RecordOp, body: &[u8], mut visit: impl FnMut(&[u8],
 }
 
 /// The record is to be sent again; its place in the lane stays free for it.
-fn answer_busy(header: &RecordHeader, out: &mut Outcomes) {
+pub(super) fn answer_busy(header: &RecordHeader, out: &mut Outcomes) {
     let end = out.buf.len();
     out.finish(header.worker, header.tag, AnswerStatus::Busy, end);
 }
 
 /// The parsed body of an Exec record.
-struct ExecBody<'a> {
-    watches: SmallVec<(u32, u64), 4>,
-    commands: Vec<SmallVec<&'a [u8], 8>>,
+pub(super) struct ExecBody<'a> {
+    pub(super) watches: SmallVec<(u32, u64), 4>,
+    pub(super) commands: Vec<SmallVec<&'a [u8], 8>>,
 }
 
 impl<'a> ExecBody<'a> {
-    fn parse(body: &'a [u8]) -> Option<Self> {
+    pub(super) fn has_script(&self) -> bool {
+        self.commands.iter().any(|args| {
+            let name = acl::split_caller(args).1.first();
+            name.is_some_and(|name| {
+                ["EVAL", "EVALSHA"].iter().any(|it| command::is_option(name, it))
+            })
+        })
+    }
+
+    pub(super) fn parse(body: &'a [u8]) -> Option<Self> {
         let (count, mut rest) = body.split_first_chunk::<2>()?;
         let mut watches = SmallVec::new();
         for _ in 0..u16::from_le_bytes(*count) {

@@ -5,6 +5,7 @@ use crate::blocking::{BlockKind, BlockRequest, WaitedKey, Waiter, WaiterName};
 use crate::entry::Entry;
 use crate::keyspace::Clock;
 use crate::outcome::Outcomes;
+use crate::replication::effects::Step;
 use crate::reply::{REPLY_BYTES_MAX, Reply, TOO_LONG};
 use crate::value::ValueRef;
 use crate::value::stream::group::Groups;
@@ -84,6 +85,7 @@ impl Engine {
         let waited = waiter.is_some();
         if *reason == UnblockReason::Gone as u8 {
             self.lanes.forget_blocked(slot, worker, seq);
+            self.space.recorder.push(Step::Forget { waiter: name });
         } else if let Some(waiter) = waiter {
             let start = out.buf.len();
             let mut reply = Reply::new(&mut out.buf, waiter.resp3);
@@ -92,6 +94,7 @@ impl Engine {
             } else {
                 reply.null_array();
             }
+            self.space.recorder.push(Step::Unblock { waiter: name, reply: &out.buf[start..] });
             self.answer_waiter(&waiter, start, 0, out);
         }
         waited
@@ -224,10 +227,14 @@ impl Engine {
         }
     }
 
-    /// Which waits the key can end now.
+    /// Which waits the key can end now. A primary leaves an expired key where it is, since that would have to be logged.
     fn kind_of(&mut self, (db, key): &WaitedKey) -> Option<BlockKind> {
-        let clock =
-            Clock { now_ms: self.time_ms, applied_ms: self.time_ms, apply: true, script: false };
+        let clock = Clock {
+            now_ms: self.time_ms,
+            applied_ms: self.time_ms,
+            apply: !self.space.recorder.is_on,
+            script: false,
+        };
         kind_of(self.space.keys(*db, clock).peek(key)?)
     }
 
@@ -269,6 +276,9 @@ impl Engine {
         self.holding.begin_reply(start);
         if turn.replied > REPLY_BYTES_MAX {
             Reply::new(&mut out.buf, waiter.resp3).error(TOO_LONG);
+            self.space
+                .recorder
+                .push(Step::Unblock { waiter: waiter.name, reply: &out.buf[start..] });
         } else if let Some(request) = self.run_again(place, &waiter, turn, out) {
             if request.look_again_ms != waiter.request.look_again_ms {
                 self.space.waiters.set_look_again(order, request.look_again_ms);
@@ -294,6 +304,9 @@ impl Engine {
         turn: &mut Turn,
         out: &mut Outcomes,
     ) -> Option<BlockRequest> {
+        if self.space.recorder.is_on {
+            return self.execute_waiter(place, waiter, &mut out.buf);
+        }
         (self.space.waiters.claims_left, self.space.waiters.passed) = (turn.claims_left, 0);
         let request = self.execute_command(place, &waiter.command, &mut out.buf);
         turn.claims_left = self.space.waiters.claims_left.take();

@@ -9,6 +9,7 @@ mod fields;
 mod lookups;
 mod versions;
 mod view;
+mod watches;
 
 use self::by_slot::BySlot;
 use crate::blocking::Waiters;
@@ -24,6 +25,7 @@ use crate::lookahead::{prefetch, prefetch_both_ends};
 use crate::memory::allocated;
 use crate::migration::{Change, Export};
 use crate::random::Rng;
+use crate::replication::{Recorder, Uncommitted};
 use crate::script::Scripting;
 use crate::table::{Keyed, Table};
 use holdfast_proto::slot::{SLOT_COUNT, Slot};
@@ -50,6 +52,10 @@ pub(crate) struct Keyspace {
     seed: u64,
     /// Bumped by each modification of a key that hashes there.
     versions: Box<[u64]>,
+    watches: watches::Watches,
+    pub(crate) recorder: Recorder,
+    pub(crate) uncommitted: Uncommitted,
+    pub(crate) server: Option<std::sync::Arc<dyn crate::Server>>,
     /// Commands that wait for keys.
     pub(crate) waiters: Waiters,
     /// Scripts, functions and what runs them.
@@ -146,6 +152,10 @@ impl Keyspace {
             dbs,
             seed,
             versions,
+            watches: Default::default(),
+            recorder: Recorder::default(),
+            uncommitted: Uncommitted::default(),
+            server: None,
             waiters: Waiters::default(),
             scripting: Scripting::new(script_budget, seed),
             garbage: Vec::new(),
@@ -199,6 +209,20 @@ impl Keyspace {
 
     pub(crate) fn seed(&self) -> u64 {
         self.seed
+    }
+
+    /// See [`level::EXECUTE_FIRST`].
+    #[inline]
+    pub(crate) fn executes_first(&self) -> bool {
+        self.level >= level::EXECUTE_FIRST
+    }
+
+    /// One more command of a script or transaction has ended.
+    #[inline]
+    pub(crate) fn note_progress(&self) {
+        if let Some(busy) = &self.scripting.busy {
+            busy.note_progress();
+        }
     }
 
     /// Where the tables of a slot are …
@@ -279,6 +303,7 @@ impl Keyspace {
     /// To be called for every change of a key, also for those that WATCH does not see.
     #[inline]
     fn note_change(&mut self, db: u16, key: &[u8], change: Change) {
+        self.recorder.note_key(db, key, matches!(change, Change::Removed));
         if let Some(export) = &mut self.export {
             export.note(db, &self.dbs[usize::from(db)], key, change);
         }
@@ -463,6 +488,8 @@ impl Keyspace {
 
     /// Empties a database. Its memory counts as free at once; freeing it takes its time.
     pub(crate) fn flush(&mut self, db: u16) {
+        self.recorder.note_everything();
+        self.touch_watched_keys([db; 2]);
         self.export.take_if(|export| !export.note_flush(db, &self.dbs[usize::from(db)]));
         if let Some(checkpoint) = &mut self.checkpoint {
             checkpoint.settle(&self.dbs);
@@ -518,6 +545,8 @@ impl Keyspace {
 
     /// Two databases trade their contents. Signalling that is the caller's part.
     pub(crate) fn swap(&mut self, a: u16, b: u16) {
+        self.recorder.note_everything();
+        self.touch_watched_keys([a, b]);
         self.export = None;
         if let Some(checkpoint) = &mut self.checkpoint {
             checkpoint.settle(&self.dbs);

@@ -5,9 +5,11 @@
 //! could never commit a transaction.
 
 use super::Keyspace;
+use super::watches::WatchedKey;
 use crate::hash;
 use crate::lookahead::prefetch;
 use holdfast_proto::frame::Watch;
+use holdfast_proto::slot::Slot;
 
 pub(crate) const WATCH_COUNTERS: usize = 1 << 16;
 /// More changes than can be lost at once.
@@ -60,6 +62,7 @@ impl Keyspace {
         *first = first.wrapping_add(1);
         let second = &mut self.versions[counters.second()];
         *second = second.wrapping_add(1);
+        self.watches.remove(counters.0);
     }
 
     /// A number that changes whenever the key does, and with some others.
@@ -67,12 +70,38 @@ impl Keyspace {
         self.versions[Counters::of(db, hash::hash(self.seed, key)).first()]
     }
 
-    pub(crate) fn watch(&self, db: u16, key: &[u8]) -> Watch {
+    pub(crate) fn watch(&mut self, db: u16, key: &[u8]) -> Watch {
         let counters = Counters::of(db, hash::hash(self.seed, key));
         let first = self.versions[counters.first()];
         let second = self.versions[counters.second()];
         let version = u64::from(shortened(first)) | u64::from(shortened(second)) << 32;
+        if self.executes_first() {
+            self.watches
+                .add(counters.0, WatchedKey { db, name: key.into(), since: shortened(first) });
+        }
         Watch { index: counters.0, version }
+    }
+
+    /// As [`Self::holds`], by all that a primary knows.
+    pub(crate) fn is_unchanged(&self, watch: Watch) -> bool {
+        let now = shortened(self.versions[Counters(watch.index).first()]);
+        self.holds(watch) || self.watches.is_unchanged(watch.index, watch.version as u32, now)
+    }
+
+    /// Before these databases are flushed or swapped: as in Redis, that changes the keys that one of them has.
+    pub(super) fn touch_watched_keys(&mut self, dbs: [u16; 2]) {
+        let has = |db: &u16, name: &[u8]| {
+            let keys = self.dbs[usize::from(*db)].slot(Slot::of_key(name).index());
+            keys.is_some_and(|keys| keys.entries.get(name).is_some())
+        };
+        self.watches
+            .remove_where(|key| dbs.contains(&key.db) && dbs.iter().any(|db| has(db, &key.name)));
+    }
+
+    /// For a repair.
+    pub(crate) fn take_counters_of(&mut self, other: &Self) {
+        self.versions.copy_from_slice(&other.versions);
+        self.watches = Default::default();
     }
 
     /// Whether the key for which [`Self::watch`] gave this is surely unchanged.
@@ -104,6 +133,7 @@ impl Keyspace {
     /// told, and would come to that value again with other data.
     pub(crate) fn change_all_versions(&mut self) {
         self.add_to_all_versions(VERSIONS_LOST_MAX);
+        self.watches = Default::default();
         self.effects.all_changed();
     }
 

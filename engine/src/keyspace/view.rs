@@ -105,7 +105,9 @@ impl Keys<'_> {
     /// Where a key lives: its slot and its hash.
     #[inline]
     pub(super) fn place(&self, key: &[u8]) -> (usize, u64) {
-        (Slot::of_key(key).index(), hash::hash(self.space.seed, key))
+        let hash = hash::hash(self.space.seed, key);
+        self.space.uncommitted.look_up(self.space.seed, hash);
+        (Slot::of_key(key).index(), hash)
     }
 
     /// The entry of a live key, which counts as a use of it (unless the client has it otherwise).
@@ -522,10 +524,14 @@ impl Keys<'_> {
         self.space.effects.event(class, event, self.db, key);
     }
 
-    /// Publishes a message from inside the log (transactions, scripts): the primary delivers it
-    /// once the record is applied. How many receive it is not known to the state machine.
-    pub(crate) fn publish(&mut self, channel: &[u8], message: &[u8], sharded: bool) {
+    /// Publishes a message of a transaction or script, which is delivered with its reply. Returns how many clients
+    /// receive it, which only a primary that executes it knows.
+    pub(crate) fn publish(&mut self, channel: &[u8], message: &[u8], sharded: bool) -> u64 {
         self.space.effects.published(channel, message, sharded);
+        let server = self.space.server.as_ref().filter(|_| self.space.recorder.is_on);
+        server.map_or(0, |server| {
+            server.receivers(channel, sharded, &mut self.space.recorder.matching_steps)
+        })
     }
 
     /// Removes what is in the way of a new entry; returns what is known about the key's use.

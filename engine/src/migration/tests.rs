@@ -1,7 +1,7 @@
 //! Two engines, and the slot of the tag `{m}` on its way from one to the other.
 
 use super::MoveError;
-use crate::{CheckpointStep, Engine, EngineConfig, LEVEL, Outcomes, Watched};
+use crate::{CheckpointStep, Engine, EngineConfig, LOG_FIRST, Outcomes, Watched};
 use holdfast_proto::events::EventClasses;
 use holdfast_proto::frame::{
     AnswerStatus, BatchHeader, ReadOp, RecordHeader, RecordOp, UnblockReason,
@@ -54,7 +54,7 @@ impl Shard {
             body_len: 0,
         };
         let batch =
-            BatchHeader { level: LEVEL, count: 1, time_ms: self.time_ms, seed: 1, grow_to: 0 };
+            BatchHeader { level: LOG_FIRST, count: 1, time_ms: self.time_ms, seed: 1, grow_to: 0 };
         self.out.clear();
         self.engine.apply(&batch, 0, &header, body, &mut self.out);
     }

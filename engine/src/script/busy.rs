@@ -5,7 +5,7 @@
 //! replica, and some may have run it to its end already: it has to end in the same place on all of them, which
 //! its budget sees to. Whoever breaks it off all the same loses the engine.
 
-use std::sync::atomic::{AtomicU8, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, Ordering};
 
 const IDLE: u8 = 0;
 const SCRIPT: u8 = 1;
@@ -20,6 +20,10 @@ pub struct BusyScript {
     state: AtomicU8,
     /// Scripts begun so far.
     runs: AtomicU32,
+    /// Commands of scripts and transactions that have ended.
+    progress: AtomicU32,
+    /// The script that runs was ended for its time.
+    has_timed_out: AtomicBool,
 }
 
 /// What can run.
@@ -83,7 +87,39 @@ impl BusyScript {
             && self.state.try_update(Ordering::AcqRel, Ordering::Acquire, order).is_ok()
     }
 
+    /// Ends the script or function, if it is still that [run](BusyScript::run), for having taken too long.
+    pub fn time_out(&self, run: u32) {
+        if self.run() == Some(run) && !self.is_killed() {
+            self.has_timed_out.store(true, Ordering::Relaxed);
+            let _ = self.kill(false) == Kill::Done || self.kill(true) == Kill::Done;
+        }
+    }
+
+    /// Whether what runs is a function.
+    pub fn is_function(&self) -> bool {
+        self.state.load(Ordering::Relaxed) == FUNCTION
+    }
+
+    /// Whether what runs has been told to end.
+    pub fn is_killed(&self) -> bool {
+        self.state.load(Ordering::Acquire) == KILLED
+    }
+
+    /// Changes whenever a command of a script or transaction has ended.
+    pub fn progress(&self) -> u32 {
+        self.progress.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn has_timed_out(&self) -> bool {
+        self.has_timed_out.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn note_progress(&self) {
+        self.progress.store(self.progress().wrapping_add(1), Ordering::Relaxed);
+    }
+
     pub(crate) fn begin(&self, what: Busy) {
+        self.has_timed_out.store(false, Ordering::Relaxed);
         // Only the engine's thread begins any.
         self.runs.store(self.runs.load(Ordering::Relaxed).wrapping_add(1), Ordering::Relaxed);
         self.state.store(what as u8, Ordering::Release);

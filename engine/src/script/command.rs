@@ -8,11 +8,13 @@ use super::library::{self, Function, Libraries};
 use super::meter::Stop;
 use super::shebang::{self, Flags};
 use super::vm::{Code, Vm};
+use crate::checkpoint::sections::write_functions;
 use crate::command::scan::Search;
 use crate::command::{Command, CommandResult, Ctx, is_option};
 use crate::config::SCRIPT_MEMORY_MAX;
 use crate::error::CommandError;
 use crate::num::int_arg;
+use crate::replication::effects::Step;
 use holdfast_proto::{sha1, text};
 use std::sync::Arc;
 
@@ -73,10 +75,12 @@ fn run_script(
         let is_passing = read_only || body.len() > EVALUATED_BYTES_MAX;
         if ctx.keys.clock().apply && !is_passing {
             let is_short = ctx.out_of_memory;
-            let cache = &mut ctx.keys.space().scripting.cache;
-            cache.insert(body, false);
+            let space = ctx.keys.space();
+            space.scripting.cache.insert(body, false);
+            space.recorder.push(Step::CacheScript { is_loaded: false, body });
             if is_short {
-                cache.make_room();
+                space.scripting.cache.make_room();
+                space.recorder.push(Step::ShrinkScripts);
             }
         }
     }
@@ -132,7 +136,11 @@ fn run(
     check_length(ctx, source).map_err(|text| error(format!("Script not run: {text}")))?;
     let resp3 = ctx.reply.is_resp3();
     let logged = ctx.keys.clock().apply;
-    let bounds = ctx.keys.space().scripting.bounds(logged);
+    let executes_first = ctx.keys.space().executes_first();
+    let bounds = ctx.keys.space().scripting.bounds(logged, executes_first);
+    let (is_metered, is_function) = (bounds.is_metered, matches!(code, Code::Function(..)));
+    // Only replicas that run it too have to stop at the same instruction.
+    let logged = logged && is_metered;
     if bounds.budget == 0 {
         return Err(CommandError::Text(
             "ERR Script not run: those before it in its transaction have used up script-instructions-max.",
@@ -147,12 +155,13 @@ fn run(
             Code::Function(..) => Busy::Function,
         });
     }
-    let result = with_vm(ctx, |vm, ctx| {
+    let mut is_aborted = false;
+    let act = |vm: &mut Vm, ctx: &mut Ctx<'_>| {
         vm.set_memory_max(ctx.limits.script_memory_max);
         vm.shared.host().begin(ctx, keys, read_only, flags, &bounds);
         let shared = vm.shared.clone();
         let mut out = Vec::new();
-        let result = vm.run(bounds, code, keys, args, |_, value| {
+        let mut result = vm.run(bounds, code, keys, args, |_, value| {
             let script_resp3 = shared.host().resp3;
             let mut writer = Writer {
                 out: &mut out,
@@ -182,13 +191,23 @@ fn run(
         if logged {
             scripting.queue.ran(vm.used);
         }
+        is_aborted = stopped.is_some() && host.has_written;
+        if let Some((failure, text)) = result.as_mut().err().zip(host.stopped_for) {
+            failure.text = text.into();
+        }
         result.map(|()| out)
-    });
+    };
+    let result =
+        if is_function && !is_metered { with_function_vm(ctx, act) } else { with_vm(ctx, act) };
     if let Some(busy) = &busy {
         busy.end();
     }
     match result {
         Ok(out) => ctx.reply.raw(&out),
+        Err(mut failure) if is_aborted => {
+            failure.text.extend_from_slice(b" Nothing that its request wrote is kept.");
+            ctx.keys.space().recorder.aborted = Some(failure_reply(name, failure));
+        }
         Err(failure) => ctx.reply.raw(&failure_reply(name, failure)),
     }
     Ok(())
@@ -209,6 +228,15 @@ fn with_vm<R>(ctx: &mut Ctx<'_>, act: impl FnOnce(&mut Vm, &mut Ctx<'_>) -> R) -
     let mut vm = ctx.keys.space().scripting.take_vm();
     let result = act(&mut vm, ctx);
     ctx.keys.space().scripting.put_vm_back(vm);
+    result
+}
+
+/// The same for the one in which libraries stay loaded.
+fn with_function_vm<R>(ctx: &mut Ctx<'_>, act: impl FnOnce(&mut Vm, &mut Ctx<'_>) -> R) -> R {
+    let scripting = &mut ctx.keys.space().scripting;
+    let mut vm = scripting.function_vm.take().unwrap_or_else(|| scripting.new_vm());
+    let result = act(&mut vm, ctx);
+    ctx.keys.space().scripting.function_vm = (!vm.is_spoiled()).then_some(vm);
     result
 }
 
@@ -236,7 +264,29 @@ fn fcall(ctx: &mut Ctx<'_>, args: &[&[u8]], read_only: bool) -> CommandResult {
 
 // ---- FUNCTION ------------------------------------------------------------------------------------
 
+/// The log gets the libraries that have changed, with what they registered: replicas run no Lua.
 fn function(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
+    let space = ctx.keys.space();
+    let before = space.recorder.is_on.then(|| space.scripting.libraries.clone());
+    let result = run_function_command(ctx, args);
+    let (Some(before), space) = (before, ctx.keys.space()) else { return result };
+    let after = &space.scripting.libraries;
+    let is_in = |libraries: &Libraries, name: &[u8], code: &Arc<[u8]>| {
+        libraries.get(name).is_some_and(|library| Arc::ptr_eq(&library.code, code))
+    };
+    for (name, library) in before.iter().filter(|(name, it)| !is_in(after, name, &it.code)) {
+        space.recorder.push(Step::RemoveLibrary { name });
+        space.scripting.function_vm.iter_mut().for_each(|vm| vm.unload(&library.sha));
+    }
+    for (_, library) in after.iter().filter(|(name, it)| !is_in(&before, name, &it.code)) {
+        let mut functions = Vec::new();
+        write_functions(&library.functions, &mut functions);
+        space.recorder.push(Step::AddLibrary { code: &library.code, functions: &functions });
+    }
+    result
+}
+
+fn run_function_command(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let sub = args[1].to_ascii_uppercase();
     match (&sub[..], &args[2..]) {
         (b"LOAD", [options @ .., code]) => {
@@ -414,6 +464,7 @@ fn script(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
             let sha = sha1::digest(body);
             compile(ctx, &sha, code)?;
             ctx.keys.space().scripting.cache.insert(body, true);
+            ctx.keys.space().recorder.push(Step::CacheScript { is_loaded: true, body });
             ctx.reply.bulk(sha1::to_hex(&sha).as_bytes());
         }
         (b"EXISTS", names @ [_, ..]) => {
@@ -434,9 +485,8 @@ fn script(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
             if !flush_mode(mode) {
                 return Err(CommandError::Text("ERR SCRIPT FLUSH only support SYNC|ASYNC option"));
             }
-            let scripting = &mut ctx.keys.space().scripting;
-            scripting.cache.clear();
-            scripting.vm = None;
+            ctx.keys.space().scripting.flush_scripts();
+            ctx.keys.space().recorder.push(Step::FlushScripts);
             ctx.reply.ok();
         }
         (b"KILL", []) => return Err(NOT_BUSY),

@@ -12,6 +12,8 @@ use crate::engine::NO_REPLICAS;
 use crate::growth::OUT_OF_MEMORY;
 use crate::keyspace::{Clock, Keyspace};
 use crate::random::Rng;
+use crate::replication::effects::Call;
+use crate::replication::{Verdict, run_recorded};
 use crate::reply::{Reply, TOO_LONG};
 use holdfast_proto::command::{self as table, CommandSpec, flag};
 use holdfast_proto::placement::Placement;
@@ -20,6 +22,10 @@ use holdfast_proto::slot::Slot;
 use smallvec::SmallVec;
 use std::collections::BTreeSet;
 use std::sync::Arc;
+
+const ADDS_TOO_MUCH: &str = "OOM Script stopped: it adds far more than 'maxmemory' has room for.";
+const WRITES_TOO_MUCH: &str =
+    "OOM Script stopped: its writes are more than one log entry can hold on this shard.";
 
 /// Why a script ended without a result.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -108,6 +114,12 @@ pub(super) struct Host {
     pub(super) reply: Vec<u8>,
     /// Commands executed.
     pub(super) commands: u64,
+    /// See [`Bounds::is_metered`].
+    is_metered: bool,
+    /// An unmetered script has changed keys: if it is stopped now, its request is aborted.
+    pub(super) has_written: bool,
+    /// Why one of its commands has stopped it.
+    pub(super) stopped_for: Option<&'static str>,
 }
 
 impl Default for Host {
@@ -138,6 +150,9 @@ impl Default for Host {
             random: 0,
             reply: Vec::new(),
             commands: 0,
+            is_metered: true,
+            has_written: false,
+            stopped_for: None,
         }
     }
 }
@@ -190,7 +205,12 @@ impl Host {
         self.registering = None;
         self.saw_due = false;
         self.failure = None;
-        self.random = super::api::random_state(ctx.rng.next() as u32);
+        let seed = ctx.rng.next() as u32;
+        // As in Redis, the sequence of unmetered scripts goes on from one to the next.
+        if bounds.is_metered || self.is_metered {
+            self.random = super::api::random_state(seed);
+        }
+        (self.is_metered, self.has_written, self.stopped_for) = (bounds.is_metered, false, None);
         self.commands = 0;
         let space = ctx.keys.space();
         self.rules = space.scripting.rules.take();
@@ -203,6 +223,9 @@ impl Host {
         });
         self.no_replicas = space.scripting.no_replicas;
         self.caller = space.scripting.caller.take();
+        if space.recorder.is_on {
+            space.recorder.before = (space.growth.taken, space.memory());
+        }
         self.space = Some(std::mem::replace(space, Keyspace::absent()));
     }
 
@@ -275,6 +298,9 @@ impl Host {
             let name = spec.name.replace('|', " ").to_ascii_uppercase();
             return Err(refused(&format!("{name} is not available in scripts")));
         };
+        if !self.is_metered {
+            return self.execute_unmetered(command, spec, args, meter);
+        }
         let clock = self.clock;
         let rng = Rng::new(self.rng.next(), 0, 0);
         let Some(space) = &mut self.space else {
@@ -318,6 +344,77 @@ impl Host {
         // If that was too much, the caller is told by its own charge.
         let _ = meter.charge(cost::of_reply(spec, args, &self.reply));
         Ok(())
+    }
+
+    /// Runs a command that no replica will see, unless it is recorded.
+    fn execute_unmetered(
+        &mut self,
+        command: &command::Registered,
+        spec: &'static CommandSpec,
+        args: &[&[u8]],
+        meter: &Meter,
+    ) -> Result<(), Vec<u8>> {
+        let Some(space) = &mut self.space else {
+            return Err(refused("no command can be executed now"));
+        };
+        // A read leaves expired keys where they are, so that it need not be logged. SORT orders a set for scripts.
+        let apply = self.clock.apply && !command.is_readonly(args);
+        let clock = Clock { apply, script: spec.name == "sort", ..self.clock };
+        let call = Call { db: self.db, resp3: self.resp3, seed: self.rng.next() };
+        space.searched = 0;
+        let adds = apply && spec.flags.has(flag::DENYOOM);
+        if adds && !space.growth.take(args.iter().map(|arg| arg.len()).sum()) {
+            return Err(self.run_out_of_memory(meter));
+        }
+        let room = self.limits.script_memory_max;
+        let mut ctx = Ctx {
+            keys: space.keys(self.db, clock),
+            reply: Reply::new(&mut self.reply, self.resp3).within(room).held_until(room),
+            rng: Rng::from_seed(call.seed),
+            limits: &self.limits,
+            in_exec: true,
+            out_of_memory: false,
+            blocked: None,
+        };
+        let verdict = if apply {
+            run_recorded(command, &mut ctx, args)
+        } else {
+            command.run(&mut ctx, args);
+            Verdict::Unchanged
+        };
+        self.saw_due |= ctx.keys.saw_due();
+        space.charged = 0;
+        space.note_progress();
+        if verdict == Verdict::Changed {
+            self.has_written |= spec.group != table::Group::Pubsub;
+            space.recorder.push_call(call, args);
+            space.refund_growth();
+        }
+        let is_killed = space.scripting.busy.as_ref().is_some_and(|busy| busy.is_killed());
+        let is_error =
+            |text: &str| self.reply.get(1..).is_some_and(|it| it.starts_with(text.as_bytes()));
+        if apply && space.recorder.is_overfull() {
+            self.stopped_for = Some(WRITES_TOO_MUCH);
+            meter.overflow();
+        } else if verdict == Verdict::Refused && is_error(OUT_OF_MEMORY) {
+            self.run_out_of_memory(meter);
+        } else if is_error(TOO_LONG) {
+            meter.overflow();
+        } else if is_killed {
+            meter.obey();
+        }
+        Ok(())
+    }
+
+    /// Redis never refuses memory to a script that has written, so such a one is stopped as a whole. Returns the error
+    /// for any other, and for one with `allow-oom` on a shard that may not grow at all: what it deletes must stay deleted.
+    fn run_out_of_memory(&mut self, meter: &Meter) -> Vec<u8> {
+        let may_grow = self.space.as_ref().is_some_and(|it| it.growth.limit != crate::NO_GROWTH);
+        if self.has_written && may_grow {
+            self.stopped_for = Some(ADDS_TOO_MUCH);
+            meter.overflow();
+        }
+        OUT_OF_MEMORY.into()
     }
 
     /// A command was refused: if for want of rights, the log of such refusals is to know.
@@ -426,6 +523,9 @@ impl Host {
             }
             "select" => return Some(self.select(args[1])),
             "wait" => encode::integer(out, 0),
+            name if name.starts_with("pubsub|") && !self.is_metered => {
+                self.space.as_ref()?.server.as_ref()?.pubsub(&args[1..], out);
+            }
             "lastsave" => encode::integer(out, (clock_ms / 1000) as i64),
             _ => return None,
         }

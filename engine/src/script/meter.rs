@@ -304,6 +304,13 @@ impl Meter {
         let _ = self.run_out();
     }
 
+    /// Ends the script here, as its order would within some thousand instructions.
+    pub(super) fn obey(&self) {
+        // SAFETY: as in `raw`.
+        unsafe { (*self.raw.as_ptr()).stopped = ORDERED };
+        let _ = self.run_out();
+    }
+
     /// Why the script is ending, if it is.
     pub(super) fn stopped(&self) -> Option<Stop> {
         let raw = self.raw();

@@ -68,6 +68,8 @@ use vm::Bounds;
 const GENERATED_BYTES_MAX: usize = 64 * 1024;
 /// Part of the budget that loading a library may use: it only registers functions.
 const LOAD_SHARE: u64 = 10;
+/// A budget that would last for centuries.
+const UNMETERED: u64 = 1 << 60;
 
 /// The flags in the first line of a script, if it has one that makes sense.
 fn declared(body: &[u8]) -> Option<Flags> {
@@ -154,6 +156,8 @@ pub(crate) struct Scripting {
     pub(crate) busy: Option<Arc<BusyScript>>,
     /// Not replicated; `None` until the first script.
     vm: Option<Box<vm::Vm>>,
+    /// Where a primary's libraries keep their variables from one call to the next.
+    function_vm: Option<Box<vm::Vm>>,
     /// Nor are these.
     pub(crate) bounds: InterpreterBounds,
     pub(crate) code_room: CodeRoom,
@@ -183,6 +187,7 @@ impl Scripting {
             seed,
             busy: None,
             vm: None,
+            function_vm: None,
             bounds: InterpreterBounds::NONE,
             code_room: CodeRoom::Enough,
             has_run: false,
@@ -223,13 +228,17 @@ impl Scripting {
     }
 
     /// What the next script may do. `logged`: it stands in the log, where those of a transaction share one budget.
-    fn bounds(&mut self, logged: bool) -> Bounds {
+    fn bounds(&mut self, logged: bool, executes_first: bool) -> Bounds {
+        if executes_first && self.turns.is_none() {
+            let (budget, busy) = (UNMETERED, self.busy.clone());
+            return Bounds { budget, promised: 0, busy, turns: None, is_metered: false };
+        }
         let used = if logged { self.queue.of_record } else { 0 };
         let (budget, turns) = (self.budget.saturating_sub(used), self.turns.take());
         let busy = turns.as_ref().map_or_else(|| self.busy.clone(), |turns| Some(turns.busy()));
         let is_tried = logged && !self.whole;
         let promised = if is_tried { budget.saturating_sub(FIRST) } else { 0 };
-        Bounds { budget, promised, busy, turns }
+        Bounds { budget, promised, busy, turns, is_metered: true }
     }
 
     /// Does this call run a script or function that declares itself, and not as one that may run
@@ -294,11 +303,33 @@ impl Scripting {
         self.libraries.insert(&name, code, functions, false)
     }
 
+    pub(crate) fn flush_scripts(&mut self) {
+        self.cache.clear();
+        self.vm = None;
+    }
+
+    /// Its variables go with it.
+    pub(crate) fn remove_library(&mut self, name: &[u8]) {
+        if let Some((vm, library)) = self.function_vm.as_mut().zip(self.libraries.get(name)) {
+            vm.unload(&library.sha);
+        }
+        self.libraries.remove(name);
+    }
+
+    /// For a repair.
+    pub(crate) fn take_code_of(&mut self, other: &mut Self) {
+        self.cache = std::mem::take(&mut other.cache);
+        self.libraries = std::mem::take(&mut other.libraries);
+        self.function_vm = None;
+    }
+
     /// The interpreter, a new one if the last is used up. To be put back.
     fn take_vm(&mut self) -> Box<vm::Vm> {
-        self.vm.take().unwrap_or_else(|| {
-            Box::new(vm::Vm::new(self.seed).expect("a new interpreter has what the sandbox needs"))
-        })
+        self.vm.take().unwrap_or_else(|| self.new_vm())
+    }
+
+    fn new_vm(&self) -> Box<vm::Vm> {
+        Box::new(vm::Vm::new(self.seed).expect("a new interpreter has what the sandbox needs"))
     }
 
     /// What a script has left goes at once: the next one may never come.

@@ -35,6 +35,8 @@ pub(super) const FETCH_COST: u64 = 8;
 /// What counts for a traceback that the stack had no room for, in whatever words the binding says so.
 const NO_TRACEBACK_BYTES: usize = 38;
 
+const TIMED_OUT: &str = "ERR Script stopped: it has run for longer than script-time-max.";
+
 /// Why code in the interpreter was stopped by code of ours. Goes through Lua as an error value.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(super) enum Raised {
@@ -179,6 +181,8 @@ pub(crate) struct Vm {
     spoiled: bool,
     /// Instructions of the last script.
     pub(super) used: u64,
+    /// The functions of the libraries that have run here, unless each call is to run its library anew.
+    loaded: BTreeMap<Sha, Vec<Registered>>,
 }
 
 /// How much a script may do.
@@ -191,6 +195,8 @@ pub(super) struct Bounds {
     pub(super) busy: Option<Arc<BusyScript>>,
     /// Of a trial, which gets its instructions by and by.
     pub(super) turns: Option<Box<Turns>>,
+    /// Replicas may run it too: it pays for what it does, and sees nothing that an earlier script has left.
+    pub(super) is_metered: bool,
 }
 
 /// What to run.
@@ -240,6 +246,7 @@ impl Vm {
             functions: lua.create_table()?,
             spoiled: false,
             used: 0,
+            loaded: BTreeMap::new(),
             lua,
             shared,
         };
@@ -348,6 +355,18 @@ impl Vm {
         Ok(ok.then_some(registered.functions))
     }
 
+    /// Forgets a library with its variables. What was compiled goes too: the other libraries have their functions.
+    pub(super) fn unload(&mut self, sha: &Sha) {
+        self.loaded.remove(sha);
+        self.compiled.clear();
+        self.spoiled |= self.functions.clear().is_err();
+    }
+
+    /// A script was stopped in it, or it has failed itself.
+    pub(super) fn is_spoiled(&self) -> bool {
+        self.spoiled
+    }
+
     /// For the next command.
     pub(super) fn set_memory_max(&mut self, memory_max: usize) {
         self.memory_max = memory_max;
@@ -427,8 +446,10 @@ impl Vm {
     ) -> Result<(), Failure> {
         let function = matches!(code, Code::Function(..));
         let (Code::Script(sha, source) | Code::Function(sha, source, _)) = code;
-        let Bounds { budget, promised, busy, mut turns } = bounds;
-        super::json::reset(&self.shared.json);
+        let Bounds { budget, promised, busy, mut turns, is_metered } = bounds;
+        if is_metered {
+            super::json::reset(&self.shared.json);
+        }
         let order = busy.as_deref().map(BusyScript::order);
         let mut turns = turns.as_deref_mut();
         if let Some(turns) = &mut turns {
@@ -437,12 +458,23 @@ impl Vm {
         let work = turns.as_ref().map_or(budget - promised, |_| trial::TURN);
         let memory = self.shared.host().limits.script_memory_max;
         self.shared.meter.begin(work, memory, order, turns);
-        let outcome = self.try_run(code, keys, args, reply);
+        let outcome = self.try_run(code, is_metered, keys, args, reply);
         let place = self.shared.meter.place();
         self.used = self.shared.meter.used();
         if let Some(stop) = self.shared.meter.end() {
             self.spoiled = true;
-            let text = stopped_text(stop, budget, memory, function).into();
+            let text = match stop {
+                Stop::Order if busy.is_some_and(|busy| busy.has_timed_out()) => {
+                    TIMED_OUT.to_owned()
+                }
+                Stop::Memory | Stop::Work if !is_metered => {
+                    format!(
+                        "OOM Script stopped: it may hold {memory} bytes of memory (script-memory-max)."
+                    )
+                }
+                _ => stopped_text(stop, budget, memory, function),
+            };
+            let text = text.into();
             return Err(Failure { text, place, stopped: Some(stop) });
         }
         // Nothing has run of what was refused, and a new interpreter would compile it again.
@@ -462,6 +494,7 @@ impl Vm {
     fn try_run(
         &mut self,
         code: Code<'_>,
+        is_metered: bool,
         keys: &[&[u8]],
         args: &[&[u8]],
         reply: impl FnOnce(&Lua, &Value),
@@ -476,11 +509,19 @@ impl Vm {
                 function
             }
             Code::Function(sha, code, name) => {
-                let Some(registered) = self.run_library(sha, code)? else { return Ok(false) };
-                let found = registered.into_iter().find(|function| function.about.name == name);
-                let found = found.ok_or_else(|| Error::runtime("Function not found"))?;
+                let registered = match self.loaded.remove(sha) {
+                    Some(registered) => Some(registered),
+                    None => self.run_library(sha, code)?,
+                };
+                let Some(registered) = registered else { return Ok(false) };
+                let found = registered.iter().find(|function| function.about.name == name);
+                let found =
+                    found.ok_or_else(|| Error::runtime("Function not found"))?.callback.clone();
+                if !is_metered {
+                    self.loaded.insert(*sha, registered);
+                }
                 self.globals.raw_set("redis", &self.redis)?;
-                self.bind.call((found.callback, keys, args))?
+                self.bind.call((found, keys, args))?
             }
         };
         let mut results: MultiValue = self.xpcall.call((function, &self.describe))?;

@@ -74,7 +74,7 @@ impl Local {
             body_len: body.len() as u32,
         };
         let batch = BatchHeader {
-            level: holdfast_engine::LEVEL,
+            level: holdfast_engine::LOG_FIRST,
             count: 1,
             time_ms: self.time_ms,
             seed: seq,
@@ -110,7 +110,7 @@ impl Local {
                 tag: 0,
                 body_len: body.len() as u32,
             };
-            let (level, time_ms) = (holdfast_engine::LEVEL, self.time_ms);
+            let (level, time_ms) = (holdfast_engine::LOG_FIRST, self.time_ms);
             let batch = BatchHeader { level, count: 1, time_ms, seed: 0, grow_to: 0 };
             self.out.clear();
             self.engine.apply(&batch, 0, &header, &body, &mut self.out);
@@ -131,7 +131,7 @@ impl Target for Local {
         let read =
             self.engine.read(self.time_ms, self.db, false, ReadOp::Command, &body, &mut reply);
         match read {
-            ReadOutcome::Done => parse(&reply),
+            ReadOutcome::Done | ReadOutcome::Dirty => parse(&reply),
             ReadOutcome::Expired | ReadOutcome::NotReadOnly => self.write(&body),
         }
     }

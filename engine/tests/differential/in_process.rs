@@ -3,9 +3,9 @@
 use super::compare;
 use super::grammar::Args;
 use super::target::{CLIENTS, Target, parse, wall_clock_ms};
-use bytes::BufMut;
+use bytes::{BufMut, Bytes};
 use holdfast_engine::{
-    CheckpointStep, Effect, Engine, EngineConfig, Outcomes, ReadOutcome, Watched,
+    Allowance, CheckpointStep, Effect, Engine, EngineConfig, Outcomes, ReadOutcome, Watched, replay,
 };
 use holdfast_proto::command::{self, UnknownCommand};
 use holdfast_proto::events::EventClasses;
@@ -56,7 +56,7 @@ pub(crate) struct InProcess {
 #[derive(Default)]
 struct Restart {
     file: Vec<u8>,
-    since: Vec<(BatchHeader, RecordHeader, Vec<u8>)>,
+    since: Vec<Bytes>,
 }
 
 #[derive(Default)]
@@ -67,6 +67,15 @@ struct Session {
     /// A command could not be queued.
     aborted: bool,
     watches: Vec<(u32, u64)>,
+}
+
+fn apply_entry(replica: &mut Engine, entry: &[u8]) -> Outcomes {
+    let (batch, records) = replay::records(0, entry).expect("an entry has a header");
+    let mut outcomes = Outcomes::new();
+    for record in records.map(|record| record.expect("an entry has whole records")) {
+        replica.apply(&batch, record.number, &record.header, record.body, &mut outcomes);
+    }
+    outcomes
 }
 
 impl InProcess {
@@ -261,7 +270,7 @@ impl InProcess {
             self.engine.take_read_effects(&mut effects);
             self.note_events(effects);
             match outcome {
-                ReadOutcome::Done => return Some(reply),
+                ReadOutcome::Done | ReadOutcome::Dirty => return Some(reply),
                 ReadOutcome::NotReadOnly => return None,
                 ReadOutcome::Expired => self.own_record(RecordOp::Tick, Slot::default(), 0, &[]),
             }
@@ -327,15 +336,25 @@ impl InProcess {
             count: 1,
             time_ms: self.time_ms,
             seed,
-            // Without a limit not everything is counted.
-            grow_to: u64::MAX,
+            grow_to: 0,
         };
+        let mut requests = Vec::new();
+        batch.encode(&mut requests);
+        header.encode(&mut requests);
+        requests.extend_from_slice(body);
+        // Without a limit not everything is counted.
+        let allowance = Allowance {
+            is_out_of_memory: false,
+            grow_to: u64::MAX / 2,
+            effects_bytes_max: usize::MAX,
+        };
+        let mut execution = self.engine.begin_batch(requests.into(), batch, allowance);
         self.outcomes.clear();
-        self.replica.apply(&batch, 0, header, body, &mut self.outcomes);
-        let on_replica: Vec<_> =
-            self.outcomes.iter().map(|(c, p)| (c.clone(), p.to_vec())).collect();
-        self.outcomes.clear();
-        self.engine.apply(&batch, 0, header, body, &mut self.outcomes);
+        self.engine.execute(&mut execution, header, body, &mut self.outcomes);
+        let entry = self.engine.end_batch(execution);
+        self.engine.commit_batch();
+        let on_replica = apply_entry(&mut self.replica, &entry);
+        let on_replica: Vec<_> = on_replica.iter().map(|(c, p)| (c.clone(), p.to_vec())).collect();
         let answers: Vec<_> = self.outcomes.iter().map(|(c, p)| (c.clone(), p.to_vec())).collect();
         let effects = std::mem::take(&mut self.outcomes.effects);
         self.note_events(effects);
@@ -345,8 +364,7 @@ impl InProcess {
                     && alike(header.op, body, a, b)
             });
         assert!(alike, "replicas answer differently: {answers:?} {on_replica:?}");
-        assert_eq!(self.engine.growth(), self.replica.growth(), "replicas count differently");
-        self.restart_replica(&batch, header, body);
+        self.restart_replica(entry);
         for (completion, payload) in answers {
             match completion.status {
                 AnswerStatus::Reply => {
@@ -361,7 +379,7 @@ impl InProcess {
         }
     }
 
-    fn restart_replica(&mut self, batch: &BatchHeader, header: &RecordHeader, body: &[u8]) {
+    fn restart_replica(&mut self, entry: Bytes) {
         let Some(restart) = &mut self.restart else {
             if self.batches.is_multiple_of(RESTART_AFTER) {
                 self.engine.checkpoint_begin();
@@ -369,17 +387,17 @@ impl InProcess {
             }
             return;
         };
-        restart.since.push((*batch, *header, body.to_vec()));
+        restart.since.push(entry);
         let step = self.engine.checkpoint_step(CHECKPOINT_STEP_BYTES, &mut restart.file);
         if step == CheckpointStep::More {
             return;
         }
         let Some(Restart { file, since }) = self.restart.take() else { return };
+        assert_eq!(self.engine.digest(), self.replica.digest(), "a replica differs");
         let config = EngineConfig::default();
         self.replica = Engine::load(config, &file[..]).expect("a checkpoint loads");
-        for (batch, header, body) in since {
-            self.outcomes.clear();
-            self.replica.apply(&batch, 0, &header, &body, &mut self.outcomes);
+        for entry in since {
+            apply_entry(&mut self.replica, &entry);
         }
         assert_eq!(self.engine.digest(), self.replica.digest(), "a restarted replica differs");
         RESTARTS.fetch_add(1, Ordering::Relaxed);

@@ -20,7 +20,7 @@ mod target {
 }
 
 use holdfast_engine::{
-    AuditPosition, CheckpointStep, Engine, EngineConfig, LEVEL, LEVEL_MIN, Outcomes,
+    AuditPosition, CheckpointStep, Engine, EngineConfig, LEVEL_MIN, LOG_FIRST, Outcomes,
 };
 use holdfast_proto::frame::{BATCH_HEADER_LEN, BatchHeader, RecordOp, split_record};
 use std::fs;
@@ -145,10 +145,11 @@ fn on_large_stack(test: impl FnOnce() + Send + 'static) {
 #[test]
 fn recorded_logs_give_the_same_states_and_answers() {
     on_large_stack(|| {
-        if std::env::var("HOLDFAST_RECORD_LEVEL").is_ok_and(|level| level == LEVEL.to_string()) {
+        if std::env::var("HOLDFAST_RECORD_LEVEL").is_ok_and(|level| level == LOG_FIRST.to_string())
+        {
             record::write(&folder());
         }
-        for earlier in LEVEL_MIN..=LEVEL {
+        for earlier in LEVEL_MIN..=LOG_FIRST {
             assert!(
                 folder().join(format!("level-{earlier}-1.log")).exists(),
                 "level {earlier} is not recorded"

@@ -3,7 +3,7 @@
 
 use super::grammar::{Args, Family, Generator, families};
 use super::{Recording, Replica};
-use holdfast_engine::{AuditPosition, DueFields, EngineLimits, LEVEL, NO_GROWTH};
+use holdfast_engine::{AuditPosition, DueFields, EngineLimits, LOG_FIRST, NO_GROWTH};
 use holdfast_proto::frame::{BatchHeader, RecordHeader, RecordOp, UnblockReason, flags};
 use holdfast_proto::ids::WorkerId;
 use holdfast_proto::resp::encode;
@@ -41,7 +41,7 @@ pub(super) fn write(folder: &Path) {
     fs::create_dir_all(folder).unwrap();
     for seed in SEEDS {
         let (log, checkpoint) = record(seed, COMMANDS);
-        let path = folder.join(format!("level-{LEVEL}-{seed}.log"));
+        let path = folder.join(format!("level-{LOG_FIRST}-{seed}.log"));
         fs::write(&path, &log.bytes).unwrap();
         let head = [&(checkpoint.at as u64).to_le_bytes()[..], &checkpoint.answers.to_le_bytes()];
         let bytes = [head.concat(), checkpoint.file].concat();
@@ -340,8 +340,14 @@ impl Primary {
         self.time_ms += self.rng.index(20) as u64;
         let (count, time_ms) = (std::mem::take(&mut self.count), self.time_ms);
         let mut entry = Vec::new();
-        BatchHeader { level: LEVEL, count, time_ms, seed: self.rng.draw(), grow_to: self.grow_to }
-            .encode(&mut entry);
+        BatchHeader {
+            level: LOG_FIRST,
+            count,
+            time_ms,
+            seed: self.rng.draw(),
+            grow_to: self.grow_to,
+        }
+        .encode(&mut entry);
         entry.append(&mut self.records);
         self.replica.apply(&entry);
         self.log.push(&entry);

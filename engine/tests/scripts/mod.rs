@@ -52,7 +52,7 @@ impl Logged {
             resp3: false,
             frame_flags: 0,
             user: None,
-            level: holdfast_engine::LEVEL,
+            level: holdfast_engine::LOG_FIRST,
             seq,
         }
     }

@@ -52,6 +52,12 @@ pub enum RecordOp {
     ExpireFields = 12,
     /// A step of a move of slots. Body: [`crate::v1::MoveStep`]. Worker 0.
     MoveSlots = 13,
+    /// What a primary did for a request that is no plain write. Body: `engine/src/replication/effects.rs`. Worker 0 for
+    /// waiters that the record before it woke.
+    Effects = 14,
+    /// A request ended the primary that executed it, and the next is to refuse it. Body: `id: u64`, a hash of its lane
+    /// and seq. Worker 0.
+    Quarantine = 15,
 }
 
 impl RecordOp {
@@ -71,6 +77,8 @@ impl RecordOp {
             11 => Self::SetAside,
             12 => Self::ExpireFields,
             13 => Self::MoveSlots,
+            14 => Self::Effects,
+            15 => Self::Quarantine,
             _ => return None,
         })
     }
@@ -102,6 +110,8 @@ pub mod flags {
     /// Set by the primary, which has put the text of an error in the place of the body: whatever the record wanted is
     /// answered with that. (An empty text: [`super::OUT_OF_ROOM`].)
     pub const REFUSED: u8 = 1 << 2;
+    /// Of reads, which never have [`OUT_OF_MEMORY`]: their client waits for no earlier answer, so they can overtake none.
+    pub const FIRST: u8 = OUT_OF_MEMORY;
     /// Set by the primary before it proposes the record: memory is short and nothing can be evicted,
     /// so commands that need memory are answered with an error. Part of the record, for every
     /// replica must decide alike.
@@ -175,6 +185,12 @@ pub const RECORD_FLAGS_AT: usize = 1;
 /// Payload of an answer [`AnswerStatus::Busy`] to a script that has used up what a script may do at first. It is to be
 /// sent again with [`flags::LONG`].
 pub const RUNS_LONG: &[u8] = b"L";
+
+/// Payloads of an answer [`AnswerStatus::Busy`] from a shard whose script or function has run for long: Redis's errors.
+pub const BUSY_SCRIPT: &str =
+    "BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE.";
+pub const BUSY_FUNCTION: &str =
+    "BUSY Redis is busy running a script. You can only call FUNCTION KILL or SHUTDOWN NOSAVE.";
 
 /// What a client is told when the disks are full: Redis's words for it.
 pub const OUT_OF_ROOM: &str = "MISCONF Errors writing to the AOF file: No space left on device";
@@ -291,6 +307,11 @@ impl BatchHeader {
             grow_to: bytes.get_u64_le(),
         })
     }
+}
+
+/// Whether a primary had executed this log entry before it proposed it.
+pub fn is_executed(entry: &[u8]) -> bool {
+    BatchHeader::decode(entry).is_ok_and(|batch| batch.level >= crate::level::EXECUTE_FIRST)
 }
 
 /// Where the marks stand in an encoded [`BatchHeader`].
