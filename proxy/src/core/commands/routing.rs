@@ -9,6 +9,7 @@ use crate::core::upstream::{
 };
 use bytes::Bytes;
 use holdfast_proto::command::{self, CommandSpec, flag};
+use holdfast_proto::frame::flags;
 use holdfast_proto::resp::RawRequest;
 use holdfast_proto::slot::Slot;
 use smallvec::SmallVec;
@@ -210,6 +211,8 @@ impl WorkerCore {
         }
         self.stats.commands += 1;
         let client = self.clients.get_mut(index)?;
+        let is_first_read = kind == READ_COMMAND && client.outstanding() == 0;
+        let extra_flags = extra_flags | if is_first_read { flags::FIRST } else { 0 };
         let reply = client.expect_reply();
         let owner = Owner::Client(Asker { client: index, generation: client.generation, reply });
         let depends_on = client.last_write(shard);

@@ -7,11 +7,13 @@ use super::{Event, LinkState, REQUEST_OVERHEAD_BYTES, Upstream};
 use crate::core::Action;
 use crate::core::index::{LinkIndex, RequestIndex, ShardIndex};
 use bytes::Buf;
-use holdfast_proto::frame::{AnswerRef, AnswerStatus, FrameError, RUNS_LONG, Response};
+use holdfast_proto::frame::{
+    AnswerRef, AnswerStatus, BUSY_FUNCTION, BUSY_SCRIPT, FrameError, RUNS_LONG, Response,
+};
 use holdfast_proto::ids::{NodeId, Term};
 
 /// Pause after "queues full": a guess, about the time of a few batches.
-const BUSY_PAUSE_US: u64 = 2_000;
+pub(super) const BUSY_PAUSE_US: u64 = 2_000;
 /// Pause after a gap: its predecessor is on the way.
 const GAP_PAUSE_US: u64 = 1_000;
 
@@ -100,6 +102,11 @@ impl Upstream {
             AnswerStatus::Gap => self.handle_gap(index, link, payload),
             AnswerStatus::SessionExpired => self.handle_session_expired(index),
             AnswerStatus::Busy => {
+                let is_error = |error: &&str| error.as_bytes() == payload;
+                if let Some(error) = [BUSY_SCRIPT, BUSY_FUNCTION].into_iter().find(is_error) {
+                    self.refuse_while_busy(index, error);
+                    return None;
+                }
                 if payload == RUNS_LONG
                     && !std::mem::replace(&mut self.requests.get_mut(index).long, true)
                 {
@@ -196,7 +203,7 @@ impl Upstream {
         self.router.shards[shard].primary.node.is_some_and(|node| node != self.links[link].node)
     }
 
-    fn wait_and_pause(&mut self, index: RequestIndex, pause_us: u64) {
+    pub(super) fn wait_and_pause(&mut self, index: RequestIndex, pause_us: u64) {
         let request = self.requests.get_mut(index);
         request.progress = Progress::Waiting;
         let shard = request.shard;

@@ -318,6 +318,29 @@ impl Upstream {
         request.outlived >= PRIMARIES_PER_READ * BLAME_BROKEN
     }
 
+    /// A script has held the request's shard for long. A write that was sent before may have been executed, and waits on.
+    pub(super) fn refuse_while_busy(&mut self, index: RequestIndex, error: &'static str) {
+        let request = self.requests.get(index);
+        let is_first = request.attempts == 1;
+        // That may be the script itself, behind which a client's pipeline waits in Redis too.
+        let follows_write =
+            self.requests.before(request).is_some_and(|it| !matches!(it.owner, Owner::Nobody));
+        let ended = match request.kind {
+            _ if matches!(request.owner, Owner::Nobody) || follows_write => None,
+            Kind::Read(op) if is_first || op != ReadOp::Publish => {
+                self.requests.skip(index);
+                let ended = self.complete(index);
+                return self.events.push(Event::GivenUp(Box::new(ended), error));
+            }
+            Kind::Write(RecordOp::Command | RecordOp::Exec) if is_first => {
+                Some(self.replace_by_filler(index))
+            }
+            _ => None,
+        };
+        self.wait_and_pause(index, super::answers::BUSY_PAUSE_US);
+        self.events.extend(ended.map(|ended| Event::GivenUp(Box::new(ended), error)));
+    }
+
     /// Ends a request with an error made here. A write that was sent stays in its lane as a
     /// command without effect.
     fn give_up(&mut self, index: RequestIndex) {
