@@ -190,17 +190,6 @@ class Scripts(unittest.TestCase):
             self.assertRegex(str(replies[0]), "Script killed by user with SCRIPT KILL")
             self.assertRaisesRegex(redis.ResponseError, "NOTBUSY", r.script_kill)
 
-    # Named to come last: followers run it after their primary, and one that is handed the shard then says UNKILLABLE.
-    def test_one_that_writes_ends_by_itself(self):
-        with cluster.client() as r:
-            r.delete("scripts:count")
-            endless = "redis.call('incr', KEYS[1]) while true do end"
-            thread, replies = self.run_aside("EVAL", endless, 1, "scripts:count")
-            self.assertRegex(str(self.kill(r)), "^UNKILLABLE ")
-            thread.join()
-            self.assertRegex(str(replies[0]), "Script stopped after")
-            self.assertEqual(r.get("scripts:count"), b"1")
-
 
 class ClusterClient(unittest.TestCase):
     """A client that asks for the slot map: it is told that the proxy owns every slot."""

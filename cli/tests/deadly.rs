@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used)] // Helpers of tests are tests.
 
 use crate::clusters::{HOLDFAST, options};
-use holdfast_chaos_tests::harness::Cluster;
+use holdfast_chaos_tests::harness::{Cluster, ClusterOptions};
 use holdfast_cli::client::Connection;
 use holdfast_proto::resp::reply::Value;
 use holdfast_proto::slot::Slot;
@@ -19,6 +19,13 @@ const KEYS: usize = 50;
 
 async fn call(connection: &mut Connection, words: &[&str]) -> Value {
     connection.call(words).await.expect("the connection lives")
+}
+
+/// Only the log-first format has records that nobody has executed, and so backlogs and aborted records.
+async fn start_log_first(folder: &std::path::Path, options: &ClusterOptions) -> Cluster {
+    let environment =
+        [("HOLDFAST_FAULTS", "1"), ("HOLDFAST_BOOT_ID", "0"), ("HOLDFAST_LEVEL", "34")];
+    Cluster::start_in(folder, options, &environment).await.unwrap()
 }
 
 fn make_deadly(cluster: &Cluster, how: &str) {
@@ -165,7 +172,7 @@ async fn break_off_transactions(cluster: &Cluster, lists: &[&str]) {
 #[tokio::test]
 async fn a_transaction_whose_writes_take_too_long_ends_no_process() {
     let folder = tempfile::tempdir().unwrap();
-    let cluster = Cluster::start_after_boot(folder.path(), &options(2, 3), "0").await.unwrap();
+    let cluster = start_log_first(folder.path(), &options(2, 3)).await;
     assert_ne!(shard_of(&cluster, "a").await, shard_of(&cluster, "b").await);
     break_off_transactions(&cluster, &["a", "b"]).await;
 }
@@ -190,7 +197,7 @@ async fn a_record_that_is_broken_off_ends_no_process_of_one_or_two_copies() {
     for copies in [1, 2] {
         let folder = tempfile::tempdir().unwrap();
         let options = options(2, copies);
-        let cluster = Cluster::start_after_boot(folder.path(), &options, "0").await.unwrap();
+        let cluster = start_log_first(folder.path(), &options).await;
         fill(&cluster).await;
         let pids = cluster.pids("node");
         survive(&cluster, "tear", 1).await;
@@ -213,7 +220,7 @@ async fn a_single_copy_goes_on_as_well() {
 #[tokio::test]
 async fn no_later_replay_meets_a_record_that_was_set_aside() {
     let folder = tempfile::tempdir().unwrap();
-    let cluster = Cluster::start_after_boot(folder.path(), &options(1, 3), "0").await.unwrap();
+    let cluster = start_log_first(folder.path(), &options(1, 3)).await;
     fill(&cluster).await;
     let replicas =
         async || cluster.status().await.unwrap().nodes.into_iter().flat_map(|it| it.replicas);
@@ -289,7 +296,7 @@ async fn a_backlog_of_slow_writes_goes_with_its_client_and_is_executed_once_for_
     const LEFT: usize = 200;
     const STAYS: i64 = 16;
     let folder = tempfile::tempdir().unwrap();
-    let cluster = Cluster::start_after_boot(folder.path(), &options(1, 3), "0").await.unwrap();
+    let cluster = start_log_first(folder.path(), &options(1, 3)).await;
     fill(&cluster).await;
     make_deadly(&cluster, "slow");
     let pids = cluster.pids("node");
@@ -332,7 +339,7 @@ async fn so_is_a_backlog_that_all_replay() {
 async fn kill_within_a_backlog(all: bool) {
     const LEFT: i64 = 600;
     let folder = tempfile::tempdir().unwrap();
-    let cluster = Cluster::start_after_boot(folder.path(), &options(1, 3), "0").await.unwrap();
+    let cluster = start_log_first(folder.path(), &options(1, 3)).await;
     fill(&cluster).await;
     make_deadly(&cluster, "slow");
     let primary = cluster.node_name(cluster.primary(1).await.unwrap()).await.unwrap();
@@ -355,7 +362,7 @@ async fn kill_within_a_backlog(all: bool) {
 async fn what_is_behind_a_deadly_record_is_put_off_if_it_is_slow() {
     const LEFT: i64 = 120;
     let folder = tempfile::tempdir().unwrap();
-    let cluster = Cluster::start_after_boot(folder.path(), &options(1, 3), "0").await.unwrap();
+    let cluster = start_log_first(folder.path(), &options(1, 3)).await;
     fill(&cluster).await;
     ask(&cluster, &["MSET", "a", &"a".repeat(4000), "b", &"b".repeat(4000)]).await;
     make_deadly(&cluster, "loop");
@@ -386,7 +393,7 @@ async fn what_is_behind_a_deadly_record_is_put_off_if_it_is_slow() {
 async fn a_transaction_with_minutes_of_reads_ends_no_process() {
     const READS: usize = 5000;
     let folder = tempfile::tempdir().unwrap();
-    let cluster = Cluster::start_after_boot(folder.path(), &options(1, 3), "0").await.unwrap();
+    let cluster = start_log_first(folder.path(), &options(1, 3)).await;
     ask(&cluster, &["MSET", "a", &"a".repeat(3000), "b", &"b".repeat(3000)]).await;
     let mut client = cluster.connect().await.unwrap();
     call(&mut client, &["MULTI"]).await;
@@ -543,7 +550,7 @@ async fn a_change_that_ends_sentinels_does_not_get_into_their_log() {
 #[tokio::test]
 async fn an_operator_decides_about_a_record_that_may_have_been_answered() {
     let folder = tempfile::tempdir().unwrap();
-    let cluster = Cluster::start_after_boot(folder.path(), &options(2, 3), "0").await.unwrap();
+    let cluster = start_log_first(folder.path(), &options(2, 3)).await;
     fill(&cluster).await;
     cluster.wait_healthy(Duration::from_secs(60)).await.unwrap();
     let shard = shard_of(&cluster, "{x}victim").await;

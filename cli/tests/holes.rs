@@ -139,8 +139,12 @@ async fn writes_that_swell_end_no_node() {
 
 /// Of one copy, on a node of [`LIMIT_MIB`].
 async fn small_cluster(folder: &Path, shards: u32) -> Cluster {
+    small_cluster_in(folder, shards, &[]).await
+}
+
+async fn small_cluster_in(folder: &Path, shards: u32, more: &[(&str, &str)]) -> Cluster {
     let limit = LIMIT_MIB.to_string();
-    let environment = [("HOLDFAST_MEMORY_MB", limit.as_str())];
+    let environment = [&[("HOLDFAST_MEMORY_MB", limit.as_str())], more].concat();
     Cluster::start_in(folder, &clusters::options(shards, 1), &environment).await.unwrap()
 }
 
@@ -274,7 +278,8 @@ async fn a_checkpoint_follows(cluster: &Cluster, script: &str) {
 /// Each shard gets the scripts, one shard after the other, and then they all replay them.
 async fn replay_on_each_shard(shards: u32, scripts: &[&str]) {
     let folder = tempfile::tempdir().unwrap();
-    let cluster = small_cluster(folder.path(), shards).await;
+    // Only the log-first format replays scripts.
+    let cluster = small_cluster_in(folder.path(), shards, &[("HOLDFAST_LEVEL", "34")]).await;
     let_scripts_hold_much(&cluster).await;
     let mut client = cluster.connect().await.unwrap();
     let shard_of = |key: &String| u32::from(Slot::of_key(key.as_bytes()).get()) * shards / 16384;

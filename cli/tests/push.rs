@@ -126,7 +126,7 @@ async fn introspection_transactions_and_keyspace_events_speak_for_the_cluster() 
         assert_eq!(call(&mut client, "MULTI").await, "OK");
         assert_eq!(call(&mut client, &format!("SET {key} v")).await, "QUEUED");
         assert_eq!(call(&mut client, "PUBLISH news inside").await, "QUEUED");
-        assert_eq!(call(&mut client, "EXEC").await, "OK 0");
+        assert_eq!(call(&mut client, "EXEC").await, "OK 2");
         assert_eq!(next(&mut subscriber).await, "message news inside");
         assert_eq!(next(&mut subscriber).await, "pmessage n* news inside");
     }

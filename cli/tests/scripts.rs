@@ -60,35 +60,22 @@ async fn slow_reads_of_clients_that_have_left_do_not_go_between_all_writes() {
     tokio::time::timeout(Duration::from_secs(60), writes).await.unwrap();
 }
 
-/// It has changed nothing, so it is tried beside everything else and never held up the log.
 #[tokio::test]
-async fn an_endless_script_holds_nobody_up_and_can_be_killed() {
+async fn endless_scripts_can_be_killed_and_leave_nothing() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(folder.path(), &options(1, 3)).await.unwrap();
     let (mut patient, mut other) =
         (cluster.connect().await.unwrap(), cluster.connect().await.unwrap());
-    const ENDLESS: &str = "while true do redis.call('GET', KEYS[1]) end";
-    // Some of clients that leave.
-    for _ in 0..20 {
-        let mut leaves = cluster.connect().await.unwrap();
-        leaves.push(&["EVAL", ENDLESS, "1", "key"]);
-        leaves.flush().await.unwrap();
-    }
+    const ENDLESS: &str = "while true do redis.call('SET', KEYS[1], 'never') end";
     let stays = tokio::spawn(async move {
         let reply = patient.call(&["EVAL", ENDLESS, "1", "key"]).await.unwrap();
         (patient, reply)
     });
-    // It would take some seconds; in a busy place far more than these.
-    for count in 1..=100 {
-        assert_eq!(other.call(&["INCR", "count"]).await.unwrap(), Value::Integer(count));
-    }
-    assert!(!stays.is_finished(), "others were served meanwhile");
     while !stays.is_finished() {
-        // Between two trials there is none to kill.
         let killed = other.call(&["SCRIPT", "KILL"]).await.unwrap();
         assert!(killed.is_ok() || bulk(&killed).starts_with("NOTBUSY"), "{killed:?}");
-        tokio::time::sleep(Duration::from_millis(1)).await;
     }
+    assert_eq!(other.call(&["EXISTS", "key"]).await.unwrap(), Value::Integer(0));
     let (mut patient, reply) = stays.await.unwrap();
     assert!(bulk(&reply).starts_with("ERR Script killed by user with SCRIPT KILL."), "{reply:?}");
     // One that takes long and comes to its end does so.

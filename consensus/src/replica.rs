@@ -410,7 +410,20 @@ impl Replica {
         self.propose_entry(entry)
     }
 
-    /// The same for an entry without which the executors cannot go on, not even to the end of a recovery.
+    /// The index that [`Self::propose`] would give an entry now. It stays that until the caller proposes something: Raft
+    /// adds entries by itself only to end a change of the membership, and during one there is no index.
+    pub fn next_index(&self) -> Result<LogIndex, ProposeError> {
+        self.check_leads()?;
+        if self.is_recovering() {
+            return Err(ProposeError::Recovering);
+        }
+        if !self.serving || self.raw.raft.has_pending_conf() {
+            return Err(ProposeError::Busy);
+        }
+        Ok(LogIndex(self.raw.raft.raft_log.last_index() + 1))
+    }
+
+    /// As [`Self::propose`], for an entry without which the executors cannot go on, not even to the end of a recovery.
     pub fn propose_remedy(
         &mut self,
         _now: Duration,

@@ -80,6 +80,8 @@ impl Loops {
             ToConsensus::Writes(ref chunk) => self.index_of(chunk.shard),
             ToConsensus::Open(ref parts) => self.index_of(parts.handle.shared.shard),
             ToConsensus::Internal { shard, .. }
+            | ToConsensus::Executed { shard, .. }
+            | ToConsensus::Repair { shard, .. }
             | ToConsensus::ReadIndex { shard, .. }
             | ToConsensus::Progress { shard, .. }
             | ToConsensus::Applied { shard, .. }

@@ -100,6 +100,11 @@ impl<T> Mailbox<T> {
         wanted
     }
 
+    /// Takes some items out, which their receiver will then never see.
+    pub(crate) fn extract(&self, mut wanted: impl FnMut(&T) -> bool) -> Vec<T> {
+        self.lock().items.extract_if(.., |item| wanted(item)).collect()
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.lock().items.is_empty()
     }

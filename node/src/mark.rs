@@ -129,7 +129,13 @@ const HURRIED: usize = 15;
 const RETRIALS_MAX: u64 = 8;
 /// Index, record, and the index of the decision.
 const NOTE_WORDS: usize = 3;
-const NOTES_MAX: usize = (WORDS - NOTES) / NOTE_WORDS;
+const NOTES_MAX: usize = (EXECUTING - NOTES) / NOTE_WORDS;
+/// The id of the request that a primary executes; 0: none.
+const EXECUTING: usize = WORDS - 3;
+/// The last one that it executed when its process ended.
+const SUSPECT_REQUEST: usize = WORDS - 2;
+/// The last one that ended its process for sure, or twice.
+const POISON_REQUEST: usize = WORDS - 1;
 
 pub(crate) const UNKNOWN: u64 = u64::MAX;
 
@@ -180,9 +186,32 @@ impl Mark {
             self.set(NOTED, 0);
             notes.into_iter().filter(|note| note.decided_at.is_some()).for_each(|n| self.note(n));
         }
+        if let Some(id) = self.executing() {
+            let is_sure = self.evidence() == Evidence::Blamed || self.word(SUSPECT_REQUEST) == id;
+            self.set(if is_sure { POISON_REQUEST } else { SUSPECT_REQUEST }, id);
+        }
+        self.set(EXECUTING, 0);
         self.set(BUSY, 0);
         self.set(HOW, 0);
         self.set(APPLIED, applied.0);
+    }
+
+    /// A primary executes the request with this id from now on; 0: it is done with it.
+    #[inline]
+    pub(crate) fn execute(&self, id: u64) {
+        self.set(EXECUTING, id);
+        self.turn();
+    }
+
+    pub(crate) fn executing(&self) -> Option<u64> {
+        Some(self.word(EXECUTING)).filter(|id| *id != 0)
+    }
+
+    /// The id of a request that has ended an earlier process, and is to be refused.
+    pub(crate) fn take_poison(&self) -> Option<u64> {
+        let id = self.word(POISON_REQUEST);
+        self.set(POISON_REQUEST, 0);
+        Some(id).filter(|id| *id != 0)
     }
 
     /// The replica goes on with its log under another id, and can still tell what it has answered.

@@ -2,6 +2,7 @@
 
 use crate::checkpoint_files::CheckpointFile;
 use crate::core::hosting;
+use crate::links::Ticket;
 use crate::mailbox::Mailbox;
 use crate::mark::Place;
 use crate::records::{InternalRecord, WriteChunk};
@@ -10,7 +11,7 @@ use crate::turns::Turns;
 use bytes::Bytes;
 use holdfast_consensus::{Committed, Replica};
 use holdfast_proto::frame::ReadHeader;
-use holdfast_proto::ids::{LogIndex, NodeId, ShardId, Term, WorkerId};
+use holdfast_proto::ids::{LogIndex, NodeId, RaftId, ShardId, Term, WorkerId};
 use holdfast_proto::v1;
 use holdfast_proto::v1::order_request::Order;
 use std::ops::Range;
@@ -24,6 +25,18 @@ pub(crate) enum ToConsensus {
     Internal {
         shard: ShardId,
         records: Vec<InternalRecord>,
+    },
+    /// The log entry of [`ToExecutor::Execute`]; `None` if nothing was executed.
+    Executed {
+        shard: ShardId,
+        term: Term,
+        entry: Option<Bytes>,
+    },
+    /// For another replica; for the leader if none is named.
+    Repair {
+        shard: ShardId,
+        to: Option<RaftId>,
+        message: RepairMessage,
     },
     /// A read point is wanted ([`ToExecutor::ReadPoint`] brings it).
     ReadIndex {
@@ -117,6 +130,9 @@ pub(crate) struct ShardHandle {
 pub(crate) enum ToExecutor {
     /// Entries to apply, following on the last ones.
     Committed(Vec<Committed>),
+    Execute(Requests),
+    /// From that replica.
+    Repair(RaftId, RepairMessage),
     Reads(ReadBatch),
     /// A record with [`holdfast_proto::frame::flags::LONG`].
     LongScript(Bytes),
@@ -154,6 +170,26 @@ pub(crate) enum ToExecutor {
     /// Digest and the index that it belongs to.
     Digest(oneshot::Sender<(Vec<u8>, LogIndex)>),
     Stop,
+}
+
+/// A batch for a primary to execute.
+pub(crate) struct Requests {
+    /// Where its entry will stand in the log.
+    pub(crate) ticket: Ticket,
+    /// In the form of a log entry.
+    pub(crate) data: Bytes,
+    /// How much longer its entry may be: what the disks of a majority have room for.
+    pub(crate) disk_bytes: u64,
+}
+
+/// A stale replica's request for a patch, or the answer.
+pub(crate) struct RepairMessage {
+    pub(crate) is_answer: bool,
+    pub(crate) id: u64,
+    /// How far its sender has applied the log.
+    pub(crate) index: LogIndex,
+    /// An empty answer says that no patch can be made.
+    pub(crate) body: Bytes,
 }
 
 /// Reads that came in one turn on one link.

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 type Reading = fn(&ShardShared) -> u64;
 
 /// Name, type, help and reading of every metric that exists once per replica.
-const PER_REPLICA: [(&str, MetricType, &str, Reading); 21] = [
+const PER_REPLICA: [(&str, MetricType, &str, Reading); 22] = [
     ("redis_memory_used_bytes", GAUGE, "Memory of the data.", |s| load(&s.used_memory)),
     ("redis_memory_max_bytes", GAUGE, "What the data may take; 0: no limit.", |s| {
         load(&s.counters.memory_max)
@@ -36,6 +36,12 @@ const PER_REPLICA: [(&str, MetricType, &str, Reading); 21] = [
     ("holdfast_parked_reads", GAUGE, "Reads that wait for a confirmation or a write.", |s| {
         load(&s.counters.parked)
     }),
+    (
+        "holdfast_repairs_total",
+        COUNTER,
+        "Repairs of writes that were executed and never committed.",
+        |s| load(&s.counters.repairs),
+    ),
     ("holdfast_checkpoints_total", COUNTER, "Checkpoints taken.", |s| {
         load(&s.counters.checkpoints)
     }),

@@ -212,7 +212,8 @@ impl Node {
             mtls,
             node: cluster.node,
             incarnation: start.number,
-            level: holdfast_engine::LEVEL,
+            level: highest_level(),
+            effects_bytes_max: 256 << 20,
             memory_bytes,
             folder_age: Mutex::default(),
             misses_topology: tokio::sync::Notify::new(),
@@ -380,7 +381,7 @@ impl Joining<'_> {
             id: identity.node_id,
             instance: identity.instance.clone(),
             incarnation: age.start.number,
-            level: holdfast_engine::LEVEL.into(),
+            level: highest_level().into(),
             ..bound.info(config)?
         };
         let reply = match known.filter(|_| identity.node_id != 0) {
@@ -805,6 +806,11 @@ pub(crate) fn stored_replicas(
         stored.extend(store.load(shard)?.map(|state| (shard, state.raft_id)));
     }
     Ok(stored)
+}
+
+/// The highest format version that this node applies.
+fn highest_level() -> u16 {
+    holdfast_platform::faults::level_max().unwrap_or(holdfast_engine::LEVEL)
 }
 
 #[cfg(test)]

@@ -117,6 +117,11 @@ impl InternalRecord {
         Self::new(RecordOp::Recover, 0, Slot::default(), 0, &[])
     }
 
+    /// See [`RecordOp::Quarantine`].
+    pub(crate) fn quarantine(id: u64) -> Self {
+        Self::new(RecordOp::Quarantine, 0, Slot::default(), 0, &id.to_le_bytes())
+    }
+
     /// A step of a move of slots.
     pub(crate) fn move_slots(tag: u64, step: &v1::MoveStep) -> Self {
         Self::new(RecordOp::MoveSlots, 0, Slot::default(), tag, &step.encode_to_vec())

@@ -3,12 +3,13 @@
 use crate::archive::PieceSize;
 use crate::attempt::Attempt;
 use crate::backlog::Backlog;
+use crate::links::CommitQueue;
 use crate::lock::lock;
 use crate::mark::{Mark, Place, UNKNOWN};
 use bytes::Bytes;
 use holdfast_consensus::{LogReader, StoredState};
 use holdfast_engine::{BusyScript, Engine, EngineConfig, Overdue};
-use holdfast_proto::ids::{LogIndex, NodeId, RaftId, ShardId, Term};
+use holdfast_proto::ids::{LogIndex, NodeId, RaftId, ShardId, Term, WorkerId};
 use holdfast_proto::v1;
 use std::collections::BTreeSet;
 use std::sync::atomic::{
@@ -75,6 +76,14 @@ pub(crate) struct ShardShared {
     standstill: Mutex<Option<Standstill>>,
     pub(crate) backlog: Backlog,
     pub(crate) attempt: Arc<Attempt>,
+    pub(crate) commit_queue: Arc<CommitQueue>,
+    /// By the executor: see [`Engine::is_stale`].
+    pub(crate) is_stale: AtomicBool,
+    /// By the executor: the workers and tags of reads that were parked when its batch began. A long script keeps it
+    /// from answering them.
+    pub(crate) parked_reads: Mutex<Vec<(WorkerId, u64)>>,
+    /// By the executor: `script-time-max`.
+    pub(crate) script_time_max_ms: AtomicU64,
     /// By the executor.
     pub(crate) mark: OnceLock<Mark>,
     /// How the kernel calls the thread that it runs on now.
@@ -224,6 +233,7 @@ pub(crate) struct Counters {
     pub(crate) slow: AtomicU64,
     pub(crate) parked: AtomicU64,
     pub(crate) checkpoints: AtomicU64,
+    pub(crate) repairs: AtomicU64,
     /// Of applied entries.
     pub(crate) log_bytes: AtomicU64,
 }
@@ -245,6 +255,10 @@ impl ShardShared {
             standstill: Mutex::default(),
             backlog: Backlog::default(),
             attempt: Arc::default(),
+            commit_queue: Arc::default(),
+            is_stale: AtomicBool::new(false),
+            parked_reads: Mutex::default(),
+            script_time_max_ms: AtomicU64::new(0),
             mark: OnceLock::new(),
             thread: AtomicU32::new(0),
             loads: AtomicBool::new(false),

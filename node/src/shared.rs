@@ -26,6 +26,8 @@ pub(crate) struct NodeShared {
     pub(crate) incarnation: u64,
     /// The highest behaviour level that this build knows; the simulation plays others too.
     pub(crate) level: u16,
+    /// The most that one script may add to the log.
+    pub(crate) effects_bytes_max: u64,
     /// What the process may use.
     pub(crate) memory_bytes: u64,
     /// See [`crate::consensus_loop::Arrears`].

@@ -54,7 +54,7 @@ use tokio::sync::{mpsc, oneshot};
 pub use crate::reseed::AWAITS_SOURCE;
 pub use checkpoints::SimCheckpoints;
 pub(crate) use executors::Executors;
-pub use holdfast_engine::LEVEL;
+pub use holdfast_engine::{LEVEL, LOG_FIRST};
 pub use holdfast_platform::room::Room;
 pub use hosted::LEFT_TO_SUCCESSOR;
 
@@ -214,6 +214,10 @@ pub enum Event {
 /// What an executor was given to do.
 #[derive(Clone, Debug)]
 pub enum History {
+    /// A consensus loop has learnt of a commit, and releases the output that waits for it.
+    Committed { shard: ShardId, raft_id: RaftId, entry: Committed },
+    /// An executor has repaired its state.
+    Repaired,
     /// A committed entry to apply.
     Applied { shard: ShardId, raft_id: RaftId, entry: Committed },
     /// The state after `index` to go on from.
@@ -261,6 +265,7 @@ pub struct SimNode {
     shared: Arc<NodeShared>,
     consensus: Vec<ConsensusLoop>,
     executors: Executors,
+    committed: Vec<History>,
     hosting: Hosting,
     topology: Arc<v1::Topology>,
     to_load: BTreeMap<ShardId, Opening>,
@@ -290,6 +295,8 @@ impl SimNode {
         let marks: Vec<Mark> = lock(&start.checkpoints.marks).values().cloned().collect();
         mark::judge(&marks);
         let shared = Arc::new(NodeShared {
+            // Small, so that it is cheap to have a script aborted.
+            effects_bytes_max: 1 << 16,
             arrears_bytes: Arc::default(),
             read_budget: Default::default(),
             mtls: Mtls::default(),
@@ -320,6 +327,7 @@ impl SimNode {
         Self {
             consensus: (0..start.loops).map(begin).map(ConsensusLoop::new).collect(),
             executors: Executors::default(),
+            committed: Vec::new(),
             hosting: Hosting::new(shared.node, stored),
             topology: Arc::default(),
             to_load: BTreeMap::new(),
@@ -509,7 +517,9 @@ impl SimNode {
             Part::Consensus(index) => {
                 let mut inputs = Vec::new();
                 self.shared.consensus.all()[index].inbox.take(&mut inputs);
+                self.committed.append(&mut self.consensus[index].take_committed());
                 self.consensus[index].turn(&mut inputs);
+                self.committed.append(&mut self.consensus[index].take_committed());
             }
             Part::Host => {
                 self.take_host_events();
@@ -575,6 +585,7 @@ impl SimNode {
 
     /// What the executors were given to do since the last call, in order.
     pub fn take_history(&mut self, out: &mut Vec<History>) {
+        out.append(&mut self.committed);
         out.append(&mut self.executors.history);
     }
 
@@ -707,11 +718,9 @@ impl SimNode {
     /// Index and digest of a replica's state.
     pub fn digest(&self, shard: ShardId) -> Option<(LogIndex, [u8; 16])> {
         // An executor that ended the process stands within an entry.
-        let hosted = self
-            .executors
-            .hosted
-            .get(&shard)
-            .filter(|it| self.fatal().is_none() && !it.has_given_up())?;
+        let hosted = self.executors.hosted.get(&shard).filter(|it| {
+            self.fatal().is_none() && !it.has_given_up() && !it.executor.differs_from_log()
+        })?;
         let (engine, applied) = hosted.executor.state();
         Some((applied, engine.digest()))
     }

@@ -20,6 +20,7 @@ use crate::shared::NodeShared;
 use holdfast_platform::beats::Beats;
 use holdfast_platform::faults;
 use holdfast_proto::ids::{ShardId, Term};
+use holdfast_proto::level::EXECUTE_FIRST;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -219,14 +220,21 @@ async fn run(node: Arc<NodeShared>, mut beats: Beats) {
             // Before the mark is read: then it is none that has begun since.
             let transaction = shared.overdue.transaction();
             let (script, reads) = (shared.script.run(), shared.overdue.has_read());
-            let spent = watchdog.spent(shared.shard, (thread, mark.doing()), used);
+            // Where a primary executes first, only a single command has to end in time.
+            let is_unmetered = shared.level() >= EXECUTE_FIRST;
+            if is_unmetered && script.is_some() && !shared.script.is_killed() {
+                watchdog.0.remove(&shared.shard);
+                continue;
+            }
+            let progress = if is_unmetered { shared.script.progress().into() } else { 0 };
+            let spent = watchdog.spent(shared.shard, (thread, mark.doing() ^ progress), used);
             // After the mark: then it is no earlier record's payload.
             let allowed = allowed(shared)
                 + watchdog.for_payload(shared.shard, shared.overdue.unpacked_bytes());
             let spills = spill::is_used_by(thread) && is_untried(mark, &shared.backlog);
             let read_bytes = spills.then(|| read_bytes(thread)).flatten();
             // No process ends for that: a single command comes to an end, and a move must.
-            if watchdog.paging(shared.shard, read_bytes) > PAGING {
+            if watchdog.paging(shared.shard, read_bytes) > PAGING && !is_unmetered {
                 break_off(shared, transaction, script);
             }
             if spent > allowed / 2 && shared.overdue.declare(transaction) {
@@ -237,7 +245,9 @@ async fn run(node: Arc<NodeShared>, mut beats: Beats) {
                 continue;
             }
             let late = watchdog.late(shared.shard, used);
-            if late > LAST_COMMAND || (late.is_zero() && !break_off(shared, transaction, script)) {
+            if late > LAST_COMMAND
+                || (late.is_zero() && (is_unmetered || !break_off(shared, transaction, script)))
+            {
                 tracing::error!(shard = %shared.shard, record = ?mark.busy(), "the executor does not come to an end: this process ends");
                 mark.blame_for_slowness(reads);
                 spare_followers(&node, shared.shard);

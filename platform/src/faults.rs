@@ -224,6 +224,11 @@ pub(crate) fn memory_limit() -> Option<u64> {
     requested("HOLDFAST_MEMORY_MB")?.parse::<u64>().ok()?.checked_mul(1 << 20)
 }
 
+/// The highest format version that a node is to know, as if it were an older build.
+pub fn level_max() -> Option<u16> {
+    requested("HOLDFAST_LEVEL")?.parse().ok()
+}
+
 /// The only way from outside the process to a fault.
 fn requested(variable: &str) -> Option<String> {
     AVAILABLE.then(|| std::env::var(variable).ok()).flatten()

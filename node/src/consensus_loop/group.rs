@@ -1,5 +1,6 @@
 //! One replica on the consensus thread: what waits for it, and what its outputs set in motion.
 
+mod execution;
 mod flow;
 mod orders;
 mod progress;
@@ -24,6 +25,7 @@ use crate::messages::{GroupParts, HostEvent, OrderAsker, ShardHandle, ToExecutor
 use crate::records::{InternalRecord, WriteChunk, answer_chunk};
 use crate::shard_shared::Follower;
 use bytes::Bytes;
+use execution::Executing;
 use holdfast_consensus::deputy;
 use holdfast_consensus::{Committed, Outputs, ProposeError, Recovery, Replica, Role, RoleChange};
 use holdfast_platform::clock;
@@ -79,6 +81,7 @@ pub(crate) struct Group {
     in_flight: VecDeque<(LogIndex, Bytes)>,
     /// An entry that the replica could not take yet.
     stuck: Option<Bytes>,
+    executing: Executing,
     term: Term,
     leads: bool,
     serves: bool,
@@ -146,6 +149,7 @@ impl Group {
             heirs: Heirs::default(),
             in_flight: VecDeque::new(),
             stuck: None,
+            executing: Executing::default(),
             term: Term(0),
             leads: false,
             serves: false,
@@ -256,6 +260,7 @@ impl Group {
 
     /// One message of another replica.
     pub(crate) fn step(&mut self, now: Duration, shell: &Shell, message: v1::RaftMessage) {
+        let Some(message) = self.take_repair(message) else { return };
         let shard = self.shard();
         let (term, from) = (Term(message.term), RaftId(message.from));
         let heard = (message.reached > 0).then(|| Heard::of(&message));
@@ -347,7 +352,8 @@ impl Group {
         }
         self.leave_if_loading(now);
         self.wake_executor();
-        self.look_at_script();
+        self.look_at_script(shell);
+        self.look_at_execution(now, shell);
         if self.serves {
             // Not the beginning of this turn: the process may have been paused since.
             self.follow_clock(clock::monotonic(), shell);
@@ -392,9 +398,9 @@ impl Group {
     }
 
     /// Further scripts do not queue up behind one that runs long.
-    fn look_at_script(&mut self) {
+    fn look_at_script(&mut self, shell: &Shell) {
         let shared = &self.handle.shared;
-        let run = shared.script.run();
+        let run = shared.script.run().filter(|_| !self.executes_first(shell));
         shared.long_script.store(run.is_some() && run == self.script, Ordering::Relaxed);
         self.script = run;
     }
@@ -468,6 +474,8 @@ impl Group {
         if self.replica.is_replaying() {
             self.pace_replay(now);
         }
+        self.answer_if_busy(now, shell);
+        self.leave_if_stale(now);
         self.propose(now, shell);
         loop {
             self.replica.ready(now, out);
@@ -507,10 +515,11 @@ impl Group {
         if self.leads && !self.serves {
             self.end_recovery(now, shell);
         }
-        while self.may_propose(now) {
-            let ahead_ms = self.handle.shared.clock_ahead_ms();
-            self.clock
-                .not_before(now, shell.node.clock.cause_ms().saturating_add_signed(-ahead_ms));
+        if self.executes_first(shell) {
+            return self.hand_over_batch(now, shell);
+        }
+        while !self.executes_first(shell) && self.may_propose(now) {
+            self.stamp_after_causes(now, shell);
             let Some(entry) = self.next_entry(now, shell) else { return };
             faults::reach(Point::BeforePropose);
             match self.replica.propose(now, entry.clone()) {
@@ -536,9 +545,17 @@ impl Group {
         }
     }
 
+    /// The next entry gets no earlier time than what its writers have seen on other shards.
+    fn stamp_after_causes(&mut self, now: Duration, shell: &Shell) {
+        let ahead_ms = self.handle.shared.clock_ahead_ms();
+        self.clock.not_before(now, shell.node.clock.cause_ms().saturating_add_signed(-ahead_ms));
+    }
+
     /// Nothing is written or read.
     pub(crate) fn is_at_rest(&self) -> bool {
-        self.replica.is_at_rest() && (!self.leads || self.ticks_without_reads >= LEASE_TICKS)
+        self.replica.is_at_rest()
+            && !self.executing.has_batch()
+            && (!self.leads || self.ticks_without_reads >= LEASE_TICKS)
     }
 
     /// When this group wants another turn, if nothing else happens.
@@ -596,7 +613,9 @@ impl Group {
                 }
                 HEARTBEAT_RESPONSE => {
                     Heard::from(&*self.handle.shared).tell(message);
-                    message.loads = self.handle.shared.loads.load(Ordering::Relaxed);
+                    // Neither could serve if it were handed the shard.
+                    message.loads =
+                        self.handle.shared.loads.load(Ordering::Relaxed) || self.is_stale();
                     message.memory_beside_data =
                         crate::allocator::left_beside(|| shell.node.shards.used_memory())
                             .unwrap_or(0);
@@ -629,6 +648,12 @@ impl Group {
             shell.let_executors_run();
         }
         if !out.committed.is_empty() {
+            #[cfg(feature = "simulation")]
+            if let Some(history) = &mut shell.committed {
+                let raft_id = self.handle.shared.raft_id;
+                let note = |entry| crate::sim::History::Committed { shard, raft_id, entry };
+                history.extend(out.committed.iter().cloned().map(note));
+            }
             self.take_committed(std::mem::take(&mut out.committed));
             self.give_to_executor(now, shell);
             shell.let_executors_run();
@@ -679,6 +704,9 @@ impl Group {
             self.in_flight.pop_front();
         }
         faults::reach(Point::AfterCommit);
+        if self.serves {
+            self.handle.shared.commit_queue.commit(last);
+        }
         self.trail.add(committed);
     }
 
@@ -747,6 +775,7 @@ impl Group {
         self.serves = serving;
         if serving {
             self.begin_time(shell);
+            self.handle.shared.commit_queue.open(self.term);
             (self.retiring, self.ticks_serving) = (Ranges::default(), 0);
         }
         let (shard, term, node) = (self.shard(), self.term, shell.node.node);
@@ -782,8 +811,10 @@ impl Group {
         self.handle.shared.set_out_of_room(false);
         self.handle.shared.publish_lease(None);
         let payload = self.not_primary();
+        self.handle.shared.commit_queue.close(payload);
         let status = AnswerStatus::NotPrimary;
         let proposed = self.in_flight.drain(..).map(|(_, entry)| entry).chain(self.stuck.take());
+        let proposed = proposed.chain(self.executing.end());
         for entry in proposed {
             answer_chunk(&mut shell.replies, &entry[BATCH_HEADER_LEN..], status, &payload);
         }

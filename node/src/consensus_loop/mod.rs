@@ -93,6 +93,9 @@ pub(crate) struct Shell {
     /// Lent for a turn by a simulation.
     #[cfg(feature = "simulation")]
     executors: Option<crate::sim::Executors>,
+    /// A simulation checks that no reply leaves before its commit. Processes that are only built with it have `None`.
+    #[cfg(feature = "simulation")]
+    committed: Option<Vec<crate::sim::History>>,
 }
 
 impl Shell {
@@ -113,6 +116,8 @@ impl Shell {
             has_rules: false,
             #[cfg(feature = "simulation")]
             executors: None,
+            #[cfg(feature = "simulation")]
+            committed: None,
         }
     }
 
@@ -281,6 +286,12 @@ impl ConsensusLoop {
                     group.take_internal(&records);
                 });
             }
+            ToConsensus::Executed { shard, term, entry } => {
+                self.with(shard, |group, shell| group.take_executed(shell, term, entry));
+            }
+            ToConsensus::Repair { shard, to, message } => {
+                self.with(shard, |group, shell| group.send_repair(shell, to, message));
+            }
             ToConsensus::ReadIndex { shard, token } => {
                 self.with(shard, |group, _| group.replica.request_read(now, token));
             }
@@ -345,6 +356,12 @@ impl ConsensusLoop {
     #[cfg(feature = "simulation")]
     pub(crate) fn executors(&mut self) -> &mut Option<crate::sim::Executors> {
         &mut self.shell.executors
+    }
+
+    /// The entries whose commit it has learnt since this was last called; none before the first call.
+    #[cfg(feature = "simulation")]
+    pub(crate) fn take_committed(&mut self) -> Vec<crate::sim::History> {
+        self.shell.committed.replace(Vec::new()).unwrap_or_default()
     }
 
     /// What a group waits for, if its executor does not go on.

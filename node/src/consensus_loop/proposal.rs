@@ -2,8 +2,10 @@
 
 use crate::records::{CHUNK_BYTES_MAX, InternalRecord, WriteChunk};
 use bytes::Bytes;
-use holdfast_proto::frame::{BATCH_HEADER_LEN, BatchHeader, is_durable, make_durable};
-use holdfast_proto::ids::ShardId;
+use holdfast_proto::frame::{
+    BATCH_HEADER_LEN, BatchHeader, RecordHeader, is_durable, make_durable,
+};
+use holdfast_proto::ids::{ShardId, WorkerId};
 use std::collections::VecDeque;
 
 /// What waits to be proposed for one shard, in order of arrival.
@@ -51,6 +53,17 @@ impl Pending {
     pub(crate) fn drain(&mut self) -> impl Iterator<Item = WriteChunk> {
         self.count = 0;
         self.chunks.drain(..)
+    }
+
+    /// The writes of clients, not to be proposed. The shard's own records stay.
+    pub(crate) fn take_clients(&mut self) -> VecDeque<WriteChunk> {
+        let is_own = |chunk: &WriteChunk| {
+            RecordHeader::decode(chunk.records()).is_ok_and(|it| it.worker == WorkerId::SHARD)
+        };
+        let (own, of_clients) = self.chunks.drain(..).partition(is_own);
+        self.chunks = own;
+        self.count = self.chunks.iter().map(|chunk| chunk.count).sum();
+        of_clients
     }
 
     /// The next entry, under this header but for its count: as many chunks as fit in [`CHUNK_BYTES_MAX`], at

@@ -106,6 +106,13 @@ fn is_quorum(
 }
 
 impl Disks {
+    /// Until the followers have told what it left them.
+    pub(super) fn note_long_entry(&mut self, bytes: u64) {
+        for (longest, _) in self.longest.values_mut() {
+            *longest = longest.saturating_sub(bytes / 2);
+        }
+    }
+
     /// Each message says how its sender's disk is.
     pub(super) fn hear(&mut self, now: Duration, message: &v1::RaftMessage) {
         if message.short_of_room {
@@ -141,7 +148,7 @@ impl Disks {
     }
 }
 
-fn is_long(bytes: u64) -> bool {
+pub(super) fn is_long(bytes: u64) -> bool {
     bytes >= LONG_BYTES
 }
 
@@ -162,10 +169,16 @@ impl Group {
             }
             return rest;
         }
-        for (longest, _) in self.disks.longest.values_mut() {
-            *longest = longest.saturating_sub(bytes / 2);
-        }
+        self.disks.note_long_entry(bytes);
         entry
+    }
+
+    /// About the longest entry that this disk and a majority of the disks have room for.
+    pub(super) fn longest_entry(&mut self, now: Duration, room: &Room) -> u64 {
+        self.disks.forget_silent(now);
+        let mut halves = std::iter::successors(Some(1 << 30), |bytes| Some(bytes / 2));
+        let fits = |bytes| bytes <= room.longest_entry() && self.majority_has_room(room, bytes);
+        halves.find(|bytes| !is_long(*bytes) || fits(*bytes)).expect("one is short")
     }
 
     /// Leaves out expiries and evictions whose names are too long for what is left of the disks: the log of all replicas there

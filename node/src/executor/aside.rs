@@ -19,8 +19,9 @@ use smallvec::SmallVec;
 use std::collections::BTreeMap;
 
 /// What a client is told. Not one of the errors after which libraries try again by themselves.
-const REFUSED: &str = "ERR This command was not executed: it ended the processes that tried to";
-const REFUSED_EXEC: &str =
+pub(super) const REFUSED: &str =
+    "ERR This command was not executed: it ended the processes that tried to";
+pub(super) const REFUSED_EXEC: &str =
     "EXECABORT Transaction discarded: it ended the processes that tried to execute it";
 const REFUSED_REST: &str =
     "ERR This command was not executed: it was under way with several that ended processes";
@@ -427,7 +428,7 @@ fn is_clients(entry: &Committed, number: u32) -> bool {
 }
 
 /// What an operator may know of a record: no keys and no values.
-fn describe(header: &RecordHeader, body: &[u8]) -> String {
+pub(super) fn describe(header: &RecordHeader, body: &[u8]) -> String {
     let mut args: SmallVec<&[u8], 8> = SmallVec::new();
     let what = if header.worker == WorkerId::SHARD {
         format!("a record of the shard's own ({:?})", header.op)

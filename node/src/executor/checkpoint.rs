@@ -371,7 +371,7 @@ impl CheckpointJob {
             || self.log_bytes >= log_bytes_max(used_memory, room)
             || self.replay >= replay_max
             || hides_peak
-            || (has_halved)
+            || has_halved
             || (room.is_short()
                 && (self.has_shrunk(used_memory) || self.frees_log(used_memory, room)))
         {
@@ -418,7 +418,8 @@ impl Executor {
             outlet.end_turn();
         }
         // Who loaded a state from before a decision that it acts by already could not tell that it does.
-        let must_wait = self.is_in_doubt() || self.aside.is_ahead(self.applied);
+        let must_wait =
+            self.is_in_doubt() || self.engine.is_stale() || self.aside.is_ahead(self.applied);
         self.shared.defers_checkpoints.store(must_wait, Ordering::Relaxed);
         match &self.checkpoint.state {
             State::Idle if self.lost => {
@@ -431,7 +432,7 @@ impl Executor {
                 if let Some(share) = self.share() {
                     self.checkpoint.note_share(share, used_memory, &self.node.room);
                 }
-                if self.checkpoint.look(used_memory, &self.node.room) {
+                if self.checkpoint.look(used_memory, &self.node.room) && self.is_committed() {
                     self.begin_checkpoint();
                 }
             }

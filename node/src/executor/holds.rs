@@ -44,7 +44,8 @@ impl Holds {
         self.ends.values().copied().max()
     }
 
-    fn defer(&mut self, now: Instant, entries: Vec<Committed>) {
+    /// The time of all holds counts from the first call.
+    pub(super) fn defer(&mut self, now: Instant, entries: Vec<Committed>) {
         self.deferred.get_or_insert_with(|| (now, Vec::new())).1.extend(entries);
     }
 
@@ -59,7 +60,9 @@ impl Executor {
     pub(super) fn handle_held(&mut self, input: ToExecutor) {
         match input {
             ToExecutor::Committed(entries) => self.holds.defer(clock::instant(), entries),
-            ToExecutor::Reads(_) | ToExecutor::MoveSlots(..) => self.handle(input),
+            ToExecutor::Reads(_) | ToExecutor::Execute(_) | ToExecutor::MoveSlots(..) => {
+                self.handle(input)
+            }
             // The others may count on the entries before them.
             _ => {
                 self.end_holds();

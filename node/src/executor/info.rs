@@ -157,11 +157,16 @@ impl Executor {
         read: &ReadHeader,
         command: &NodeCommand,
     ) {
+        use NodeCommand::{CountKeysInSlot, KeysInSlot, SlotSizes};
+        if matches!(command, CountKeysInSlot(_) | KeysInSlot(..) | SlotSizes) {
+            // They tell of keys, as a scan does.
+            self.replies.hold(self.ahead.newest());
+        }
         let mut reply = Vec::new();
         match command {
             NodeCommand::Info => encode::bulk(&mut reply, self.info().as_bytes()),
             &NodeCommand::Progress { wants_sync } => {
-                let (shard, applied) = (self.shared.shard, self.applied);
+                let (shard, applied) = (self.shared.shard, self.executed_index());
                 let question = ProgressQuestion { worker: to, tag: read.tag, applied, wants_sync };
                 return self.node.consensus.send(ToConsensus::Progress { shard, question });
             }
@@ -174,7 +179,7 @@ impl Executor {
             NodeCommand::SlowlogGet(count) => self.slowlog_get(*count, &mut reply),
             NodeCommand::Pubsub(args) => {
                 let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
-                self.pubsub(&args, &mut reply);
+                super::publish::pubsub(&self.node.links.subscribers, &args, &mut reply);
             }
             NodeCommand::CountKeysInSlot(slot) => {
                 encode::integer(&mut reply, self.engine.count_keys_in_slot(0, *slot) as i64);

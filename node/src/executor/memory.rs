@@ -185,6 +185,7 @@ impl Executor {
     pub(super) fn reconfigure_engine(&mut self) {
         self.engine.set_eviction(self.memory.eviction);
         self.engine.report_scripts_to(Arc::clone(&self.shared.script));
+        self.engine.serve_in(Some(Arc::new(super::server::Node(Arc::clone(&self.node)))));
         self.engine.heed(Arc::clone(&self.shared.overdue));
         self.bound_buffers();
     }

@@ -1,6 +1,6 @@
 //! The executor: one thread that owns the engine of one replica.
 //!
-//! It applies committed batches in order, answers the proxies, serves reads, and while this replica
+//! On a primary it executes batches ([`primary`]), elsewhere it applies committed ones. It serves reads, and while this replica
 //! is the primary proposes what time demands (expiry, ends of waits). Everything it is told comes
 //! through one mailbox; answers leave once per turn. A few cheap commands are executed by the thread that
 //! brings them ([`running`]).
@@ -17,10 +17,14 @@ mod moves;
 mod one_by_one;
 mod outlet;
 mod peaks;
+mod primary;
 mod publish;
+mod quarantine;
 mod reads;
 mod repack;
+mod repair;
 mod running;
+mod server;
 mod slot_usage;
 mod slowlog;
 mod swelling;
@@ -48,12 +52,13 @@ use holdfast_platform::clock;
 use holdfast_platform::faults::{self, Point};
 use holdfast_proto::events::EventClasses;
 use holdfast_proto::frame::{
-    BATCH_HEADER_LEN, BatchHeader, RECORD_HEADER_LEN, RecordHeader, RecordOp, flags, sets_aside,
+    BATCH_HEADER_LEN, BatchHeader, RECORD_HEADER_LEN, RecordHeader, RecordOp, flags, is_executed,
+    sets_aside,
 };
 use holdfast_proto::glob::Allowance;
 use holdfast_proto::ids::{LogIndex, WorkerId};
 use holdfast_proto::inquiry::parse_checkpoint_request;
-use holdfast_proto::level::{LEVEL_MIN, describe_unknown};
+use holdfast_proto::level::{EXECUTE_FIRST, LEVEL_MIN, describe_unknown};
 use holdfast_proto::parameters::ClusterSettings;
 use holdfast_proto::v1;
 use holds::Holds;
@@ -61,9 +66,12 @@ use memory::MemoryLimit;
 use moves::Moves;
 use one_by_one::{OwnTurn, Replay};
 use peaks::Peaks;
+use primary::Ahead;
+use quarantine::Quarantine;
 use reads::Reads;
 pub(crate) use repack::Packing;
 use repack::Repack;
+use repair::Repair;
 use slot_usage::SlotUsage;
 use slowlog::Slowlog;
 use std::path::PathBuf;
@@ -104,7 +112,13 @@ pub(crate) struct Executor {
     shared: Arc<ShardShared>,
     inbox: Mailbox<ToExecutor>,
     engine: Engine,
+    /// The last committed entry that the state has.
     applied: LogIndex,
+    ahead: Ahead,
+    /// Requests that hand out state, and wait until that is committed.
+    awaiting_commit: Vec<ToExecutor>,
+    repair: Repair,
+    quarantine: Quarantine,
     mark: Mark,
     aside: Aside,
     effort: Effort,
@@ -150,13 +164,30 @@ pub(crate) struct Executor {
     stopped: bool,
 }
 
+/// How things stood before a record.
+#[derive(Clone, Copy)]
+struct BeforeRecord {
+    answers: usize,
+    replied_bytes: usize,
+    is_repeated: bool,
+}
+
 impl Executor {
     pub(crate) fn new(start: Start) -> Self {
         let Start { node, shared, inbox, engine, applied, log_end, folder, spec } = start;
         let mark = node.checkpoints.mark(&folder, shared.raft_id, applied);
         shared.publish_reached(mark.reached());
         shared.mark.get_or_init(|| mark.clone());
+        let mut quarantine = Quarantine::default();
+        if let Some(id) = mark.take_poison() {
+            quarantine.add(id, clock::wall_ms().saturating_add_signed(-engine.clock_ahead_ms()));
+        }
         let mut executor = Self {
+            ahead: Ahead::default(),
+            awaiting_commit: Vec::new(),
+            repair: Repair::default(),
+            quarantine,
+            replies: Replies::with_commit_queue(Arc::clone(&shared.commit_queue)),
             checkpoint: CheckpointJob::new(
                 folder,
                 applied,
@@ -178,7 +209,7 @@ impl Executor {
             engine,
             applied,
             primary: false,
-            replies: Replies::default(),
+
             outcomes: Outcomes::new(),
             reads: Reads::default(),
             holds: Holds::default(),
@@ -231,6 +262,7 @@ impl Executor {
             }
         }
         self.expire_holds();
+        self.execute_next();
         self.end_own_turn();
         surges::hand_on();
         if self.torn {
@@ -251,6 +283,11 @@ impl Executor {
             self.serve_ready_reads();
         }
         self.keep_within_memory();
+        let was_draining = std::mem::take(&mut self.ahead.is_draining);
+        if !self.stopped {
+            self.look_at_repairs();
+            std::mem::take(&mut self.awaiting_commit).into_iter().for_each(|it| self.handle(it));
+        }
         if !self.stopped {
             self.step_checkpoint();
         }
@@ -262,6 +299,11 @@ impl Executor {
         self.engine.collect_garbage();
         self.try_script();
         self.look_at_waste();
+        if was_draining {
+            self.effort.begin_turn();
+            self.execute_next();
+            self.effort.end_turn();
+        }
     }
 
     fn uncounted_surge_bytes(&self) -> usize {
@@ -289,7 +331,10 @@ impl Executor {
         let expires = self.shared.counters.expires.load(Ordering::Relaxed);
         let has_duties = self.primary && (expires > 0 || self.memory.is_evicting())
             || self.checkpoint.is_requested();
-        self.reads.parked() == 0 && self.trials.is_empty() && !has_duties
+        self.reads.parked() == 0
+            && self.trials.is_empty()
+            && !has_duties
+            && !self.repair.is_active()
     }
 
     /// When the next turn is due if nothing comes before.
@@ -358,12 +403,27 @@ impl Executor {
         (&self.engine, self.applied)
     }
 
+    /// Whether [`Self::state`] is more, or something else, than the log up to its index.
+    #[cfg(feature = "simulation")]
+    pub(crate) fn differs_from_log(&self) -> bool {
+        !self.ahead.is_empty() || self.engine.is_stale()
+    }
+
     fn handle(&mut self, input: ToExecutor) {
         if self.torn {
             return;
         }
+        let hands_out_state = match &input {
+            ToExecutor::MoveSlots(step, _) => moves::is_fetch(step) && self.shared.is_serving(),
+            input => matches!(input, ToExecutor::Digest(_)),
+        };
+        if hands_out_state && !self.is_committed() {
+            return self.awaiting_commit.push(input);
+        }
         match input {
             ToExecutor::Committed(entries) => self.apply(entries),
+            ToExecutor::Execute(requests) => self.ahead.next = Some(requests),
+            ToExecutor::Repair(from, message) => self.take_repair_message(from, message),
             ToExecutor::Reads(batch) => self.take_reads(batch),
             ToExecutor::LongScript(record) => self.take_long_script(record),
             ToExecutor::MoveSlots(step, asker) => self.take_move_step(&step, asker),
@@ -401,13 +461,16 @@ impl Executor {
             return;
         }
         let begun = clock::instant();
+        let entries = self.repair.admit(entries);
         let mut entries = self.take_up(entries).into_iter();
         while let Some(entry) = entries.next() {
             if entry.index <= self.applied {
                 continue;
             }
             let used_before = self.engine.has_garbage().then(|| self.engine.memory_used());
+            self.ahead.recovery = entry.recovery;
             match self.aside.treatment_of(&entry) {
+                _ if self.take_own_entry(&entry) => {}
                 Treatment::Plain => self.apply_entry(&entry, Treatment::Plain),
                 Treatment::Not(place) => {
                     self.stand_still(place, entry, entries);
@@ -420,6 +483,7 @@ impl Executor {
                 return;
             }
             self.applied = entry.index;
+            self.install_patch_if_due();
             if surges::is_counting() {
                 // Other shards may be waiting for its long answers to be gone.
                 self.publish();
@@ -453,6 +517,10 @@ impl Executor {
         self.replies.flush();
         surges::hand_on();
         // The consensus thread need not know at once, except before it can serve.
+        if self.engine.is_stale() && self.shared.is_leader() {
+            // It would begin to serve.
+            return;
+        }
         let shard = self.shared.shard;
         let applied = ToConsensus::Applied { shard, index: self.applied };
         let awaited = self.shared.wake_when_applied.swap(false, Ordering::SeqCst);
@@ -495,11 +563,13 @@ impl Executor {
         self.peaks.begin_entry(entered, &self.engine);
         let is_open = |index| self.shared.backlog.is_open(index);
         let long_from = self.effort.begin_entry(entered, entry.index, is_open);
+        // Whether another process has answered it is often not known here.
+        let may_spill = !is_awaited && long_from.is_some();
+        // What a primary has executed may have been answered: nothing of it is deferred or aborted.
+        let long_from = long_from.filter(|_| !is_executed(&entry.data));
         // A thread that must not wait may hold the consensus loop, which could decide nothing.
         let goes_first = self.primary && long_from.is_some();
         let may_swell = self.bound_swelling(entry.term, goes_first);
-        // Whether another process has answered it is often not known here.
-        let may_spill = !is_awaited && long_from.is_some();
         spill::begin_entry();
         self.bound_replies(is_awaited);
         self.memory.note_entry(batch.grow_to);
@@ -528,11 +598,7 @@ impl Executor {
             if may_swell && header.is_command() {
                 self.look_at_swelling(clock, place);
             }
-            let answer = self.outcomes.completions.len();
-            let (begun, replied) = (clock, self.outcomes.buf.len());
-            // What is sent again is answered from its lane, in no time: only a log of everything would have it twice.
-            let is_repeated = self.slowlog.takes_all()
-                && self.engine.lane_next(header.slot, header.worker) > Some(header.seq);
+            let before = self.before_record(&header);
             if treatment.refuses(position) {
                 self.refuse(&batch, place, &header, body);
             } else if is_in_rest && header.worker != WorkerId::SHARD {
@@ -542,11 +608,13 @@ impl Executor {
             } else {
                 let mut tears = false;
                 let mut execute = || {
-                    tears = faults::strike(body, || {
-                        let next = self.engine.lane_next(header.slot, header.worker);
-                        next.unwrap_or(1) == header.seq
-                            || matches!(header.op, RecordOp::Expire | RecordOp::Evict)
-                    });
+                    // Effects quote what their script has computed; a fault is about what a client has sent.
+                    tears = header.op != RecordOp::Effects
+                        && faults::strike(body, || {
+                            let next = self.engine.lane_next(header.slot, header.worker);
+                            next.unwrap_or(1) == header.seq
+                                || matches!(header.op, RecordOp::Expire | RecordOp::Evict)
+                        });
                     let out = &mut self.outcomes;
                     let apply = || self.engine.apply(&batch, position, &header, body, out);
                     surges::count(|| spill::allow(may_spill, apply));
@@ -566,37 +634,10 @@ impl Executor {
             }
             self.end_surge(is_awaited);
             if header.worker == WorkerId::SHARD {
-                self.duties.applied(&header);
-                match header.op {
-                    RecordOp::Evict => {
-                        self.memory.applied();
-                        if treatment.refuses(position) {
-                            self.mark.pauses.spare(header.db, header.slot, batch.time_ms);
-                        }
-                    }
-                    RecordOp::Expire | RecordOp::ExpireFields if treatment.refuses(position) => {
-                        self.mark.pauses.pause_expiry(batch.time_ms);
-                    }
-                    RecordOp::Audit if treatment.refuses(position) => self.give_up_audits(),
-                    RecordOp::Audit => audited = self.audit(body).or(audited),
-                    _ => {}
-                }
-            } else if header.op == RecordOp::Command {
-                if header.flags & flags::KEYLESS != 0
-                    && let Some(lastsave_unix_s) = parse_checkpoint_request(body)
-                {
-                    self.checkpoint.request(entry.index, lastsave_unix_s);
-                }
-                let answer = self.outcomes.completions.get(answer);
-                let request = (header.worker, header.tag);
-                clock = self.slowlog.observe_write(clock, body, request, answer, is_repeated);
+                let is_refused = treatment.refuses(position);
+                audited = self.after_own_record(&batch, &header, body, is_refused).or(audited);
             } else {
-                clock = clock::instant();
-                self.effort.note_transaction(clock - begun);
-            }
-            if header.worker != WorkerId::SHARD {
-                self.slot_usage.command(header.slot, body.len(), || clock - begun);
-                self.slot_usage.reply(header.slot, self.outcomes.buf.len() - replied);
+                clock = self.after_request(entry.index, &header, body, before, clock);
             }
         }
         if let Some(digest) = audited {
@@ -626,11 +667,86 @@ impl Executor {
         if has_spilled {
             self.note_spill(entry.index);
         }
+        self.count_entry(batch.count, entry);
+    }
+
+    #[inline]
+    fn before_record(&self, header: &RecordHeader) -> BeforeRecord {
+        BeforeRecord {
+            answers: self.outcomes.completions.len(),
+            replied_bytes: self.outcomes.buf.len(),
+            // What is sent again is answered from its lane, in no time: only a log of everything would have it twice.
+            is_repeated: self.slowlog.takes_all()
+                && self.engine.lane_next(header.slot, header.worker) > Some(header.seq),
+        }
+    }
+
+    /// Keeps the statistics of a client's record that began at `begun`. Returns the time.
+    #[inline]
+    fn after_request(
+        &mut self,
+        index: LogIndex,
+        header: &RecordHeader,
+        body: &[u8],
+        before: BeforeRecord,
+        begun: Instant,
+    ) -> Instant {
+        let now = if header.op == RecordOp::Command {
+            if header.flags & flags::KEYLESS != 0
+                && let Some(lastsave_unix_s) = parse_checkpoint_request(body)
+            {
+                self.checkpoint.request(index, lastsave_unix_s);
+            }
+            let answer = self.outcomes.completions.get(before.answers);
+            let request = (header.worker, header.tag);
+            self.slowlog.observe_write(begun, body, request, answer, before.is_repeated)
+        } else {
+            let now = clock::instant();
+            if self.engine.level() < EXECUTE_FIRST {
+                self.effort.note_transaction(now - begun);
+            }
+            now
+        };
+        self.slot_usage.command(header.slot, body.len(), || now - begun);
+        self.slot_usage.reply(header.slot, self.outcomes.buf.len() - before.replied_bytes);
+        now
+    }
+
+    /// What one of the shard's own records means beyond the engine. Returns the digest of an audit.
+    fn after_own_record(
+        &mut self,
+        batch: &BatchHeader,
+        header: &RecordHeader,
+        body: &[u8],
+        is_refused: bool,
+    ) -> Option<[u8; 16]> {
+        self.duties.applied(header);
+        match header.op {
+            RecordOp::Evict => {
+                self.memory.applied();
+                if is_refused {
+                    self.mark.pauses.spare(header.db, header.slot, batch.time_ms);
+                }
+            }
+            RecordOp::Expire | RecordOp::ExpireFields if is_refused => {
+                self.mark.pauses.pause_expiry(batch.time_ms);
+            }
+            RecordOp::Audit if is_refused => self.give_up_audits(),
+            RecordOp::Audit => return self.audit(body).filter(|_| !self.engine.is_stale()),
+            RecordOp::Quarantine => {
+                self.quarantine.add(u64::from_le_bytes(*body.first_chunk()?), batch.time_ms);
+            }
+            _ => {}
+        }
+        None
+    }
+
+    fn count_entry(&mut self, records: u32, entry: &Committed) {
         let counters = &self.shared.counters;
-        counters.writes.fetch_add(u64::from(batch.count), Ordering::Relaxed);
+        counters.writes.fetch_add(records.into(), Ordering::Relaxed);
         counters.batches.fetch_add(1, Ordering::Relaxed);
         counters.log_bytes.fetch_add(entry.data.len() as u64, Ordering::Relaxed);
-        self.checkpoint.count(u64::from(batch.count), entry.data.len() as u64);
+        self.checkpoint.count(records.into(), entry.data.len() as u64);
     }
 
     fn answer_outcomes(&mut self) {
@@ -701,6 +817,8 @@ impl Executor {
         self.shared.loads.store(false, Ordering::Relaxed);
         self.applied = index;
         self.forget_before(index);
+        self.forget_batches();
+        self.end_repair();
         self.checkpoint.restored(index);
         self.publish();
         self.note_loaded();
@@ -738,6 +856,8 @@ impl Executor {
             );
         }
         self.slowlog.configure(&self.settings);
+        let script_time_max_ms = u64::from(self.settings.script_time_max) * 1000;
+        self.shared.script_time_max_ms.store(script_time_max_ms, Ordering::Relaxed);
         self.slot_usage.enable(clock::instant(), self.settings.cluster_slot_stats_enabled);
         self.checkpoint.configure(self.settings.save_points(spec.persistence()));
         self.configure_memory(spec.memory_divisor());
@@ -749,9 +869,12 @@ impl Executor {
     /// Publishes what others read without asking.
     fn publish(&mut self) {
         self.publish_memory();
-        self.shared.in_move.store(self.engine.is_in_move(), Ordering::Relaxed);
         self.shared.last_worker.store(self.engine.last_worker(), Ordering::Relaxed);
-        self.shared.slots_epoch.store(self.engine.slots_epoch(), Ordering::Release);
+        // The sentinels act on these, so they wait for the commit.
+        if !self.engine.has_sweeping_changes() && !self.engine.is_stale() {
+            self.shared.in_move.store(self.engine.is_in_move(), Ordering::Relaxed);
+            self.shared.slots_epoch.store(self.engine.slots_epoch(), Ordering::Release);
+        }
         self.shared.publish_applied(self.applied, &self.engine);
     }
 

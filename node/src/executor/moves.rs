@@ -24,7 +24,7 @@ pub(super) struct Moves {
 
 impl Executor {
     pub(super) fn take_move_step(&mut self, step: &v1::MoveStep, asker: OrderAsker) {
-        if !self.shared.is_serving() || self.lost {
+        if !self.shared.is_serving() || self.lost || self.engine.is_stale() {
             return refuse(asker);
         }
         let result = match &step.action {
@@ -88,6 +88,11 @@ impl Executor {
     pub(super) fn refuse_move_steps(&mut self) {
         std::mem::take(&mut self.moves.asked).into_values().for_each(refuse);
     }
+}
+
+/// Whether the step hands out keys, which must be committed.
+pub(super) fn is_fetch(step: &v1::MoveStep) -> bool {
+    matches!(step.action, Some(Action::Fetch(_)))
 }
 
 fn answer(asker: OrderAsker, result: Result<v1::OrderReply, MoveError>) {

@@ -8,6 +8,7 @@ use super::Executor;
 use super::info::encode_names;
 use crate::allocator::{growth_bytes_max, surges};
 use crate::links::{Replies, SharedMessage, begin_answer, finish_answer};
+use crate::subscribers::Subscribers;
 use holdfast_engine::Effect;
 use holdfast_platform::clock;
 use holdfast_proto::events::EventClasses;
@@ -281,36 +282,35 @@ impl Executor {
         self.pile.dropped += u64::from(clients.is_none());
         clients.unwrap_or(0)
     }
+}
 
-    /// The PUBSUB commands; `args` begins with the subcommand.
-    pub(super) fn pubsub(&self, args: &[&[u8]], reply: &mut Vec<u8>) {
-        let subscribers = &self.node.links.subscribers;
-        let subcommand = args[0].to_ascii_lowercase();
-        let sharded = subcommand.starts_with(b"shard");
-        match subcommand.as_slice() {
-            b"channels" | b"shardchannels" if args.len() <= 2 => {
-                match subscribers.channels(sharded, args.get(1).copied()) {
-                    Some(names) => encode_names(reply, &names),
-                    None => encode::error(reply, glob::TOO_SLOW),
-                }
+/// The PUBSUB commands; `args` begins with the subcommand.
+pub(super) fn pubsub(subscribers: &Subscribers, args: &[&[u8]], reply: &mut Vec<u8>) {
+    let subcommand = args[0].to_ascii_lowercase();
+    let sharded = subcommand.starts_with(b"shard");
+    match subcommand.as_slice() {
+        b"channels" | b"shardchannels" if args.len() <= 2 => {
+            match subscribers.channels(sharded, args.get(1).copied()) {
+                Some(names) => encode_names(reply, &names),
+                None => encode::error(reply, glob::TOO_SLOW),
             }
-            b"numsub" | b"shardnumsub" => {
-                encode::array(reply, 2 * (args.len() - 1));
-                for channel in &args[1..] {
-                    encode::bulk(reply, channel);
-                    encode::integer(reply, subscribers.count(sharded, channel) as i64);
-                }
+        }
+        b"numsub" | b"shardnumsub" => {
+            encode::array(reply, 2 * (args.len() - 1));
+            for channel in &args[1..] {
+                encode::bulk(reply, channel);
+                encode::integer(reply, subscribers.count(sharded, channel) as i64);
             }
-            b"numpat" if args.len() == 1 => {
-                encode::integer(reply, subscribers.names(Topic::Pattern) as i64);
-            }
-            _ => {
-                let name = String::from_utf8_lossy(args[0]);
-                let text = format!(
-                    "ERR unknown subcommand or wrong number of arguments for '{name}'. Try PUBSUB HELP."
-                );
-                encode::error(reply, &text);
-            }
+        }
+        b"numpat" if args.len() == 1 => {
+            encode::integer(reply, subscribers.names(Topic::Pattern) as i64);
+        }
+        _ => {
+            let name = String::from_utf8_lossy(args[0]);
+            let text = format!(
+                "ERR unknown subcommand or wrong number of arguments for '{name}'. Try PUBSUB HELP."
+            );
+            encode::error(reply, &text);
         }
     }
 }

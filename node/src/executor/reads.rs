@@ -7,7 +7,7 @@
 
 use super::Executor;
 use crate::allocator::surges;
-use crate::links::{abandon_answer, begin_answer, finish_answer};
+use crate::links::{Ticket, abandon_answer, begin_answer, finish_answer};
 use crate::messages::{ReadBatch, ReadItem, ToConsensus};
 use crate::records::InternalRecord;
 use bytes::Bytes;
@@ -64,6 +64,9 @@ pub(crate) struct Reads {
     time_stands: bool,
     /// A message waits for [`Condition::Room`], and all later ones behind it.
     messages_wait: bool,
+    /// Workers with a dirty read, and the commit that its answer waits for. If that never comes the read is repeated,
+    /// and would see a later state than the reads that its client has sent behind it. So those wait too.
+    dirty: Vec<(WorkerId, Ticket)>,
     /// What messages have taken in this turn.
     matching_steps: usize,
 }
@@ -129,6 +132,14 @@ impl Reads {
         let parked = self.rounds.iter().flat_map(|(_, reads)| reads);
         let mut all = parked.chain(self.waiting.iter().map(|(_, read)| read));
         all.any(|read| read.header.op == ReadOp::Publish)
+    }
+
+    /// The workers and tags of those that can be sent again without harm.
+    pub(super) fn repeatable(&self) -> impl Iterator<Item = (WorkerId, u64)> {
+        let parked = self.rounds.iter().flat_map(|(_, reads)| reads);
+        let all = parked.chain(self.waiting.iter().map(|(_, read)| read));
+        all.filter(|read| read.header.op != ReadOp::Publish)
+            .map(|read| (read.worker, read.header.tag))
     }
 
     pub(crate) fn parked(&self) -> usize {
@@ -338,7 +349,62 @@ impl Executor {
     }
 
     /// Answers one read, unless it must wait.
+    #[inline]
     fn serve(&mut self, worker: WorkerId, read: &ReadHeader, body: &[u8], now_ms: u64) -> Served {
+        if self.engine.is_stale() {
+            self.replies.busy(worker, read.tag);
+            return Served::Yes;
+        }
+        let ticket = self.commit_awaited_by(worker, read);
+        self.replies.hold(ticket);
+        let served = self.answer_read(worker, read, body, now_ms);
+        if let (Served::Yes, Some(ticket)) = (&served, self.replies.holding()) {
+            self.replies.note_held_read(worker, read.tag);
+            if read.op == ReadOp::Publish {
+                self.ahead.messages_until = self.ahead.messages_until.max(ticket.index);
+            }
+        }
+        self.replies.hold(None);
+        served
+    }
+
+    /// The commit that the answer to a read has to wait for, whatever keys it looks at.
+    #[inline]
+    fn commit_awaited_by(&mut self, worker: WorkerId, read: &ReadHeader) -> Option<Ticket> {
+        let newest = self.ahead.newest()?;
+        let follows_messages =
+            read.op == ReadOp::Publish && self.ahead.messages_until > self.applied;
+        if read.depends_on_seq > 0 || follows_messages {
+            return Some(newest);
+        }
+        self.reads.dirty.retain(|(_, it)| it.term == newest.term && it.index > self.applied);
+        let (_, ticket) = self.reads.dirty.iter().find(|(of, _)| *of == worker)?;
+        let hangs = || self.ahead.waiting_since().is_some_and(|at| clock::since(at) > BEHIND_MAX);
+        (read.flags & flags::FIRST == 0 && !hangs()).then_some(*ticket)
+    }
+
+    /// Moves the answer that begins at `start` of a worker's output behind the newest commit. Returns where it begins then.
+    fn hold_dirty_answer(&mut self, worker: WorkerId, start: usize) -> usize {
+        let Some(newest) = self.ahead.newest() else { return start };
+        self.reads.dirty.retain(|(of, _)| *of != worker);
+        self.reads.dirty.push((worker, newest));
+        if self.replies.holding() == Some(newest) {
+            return start;
+        }
+        let answer = self.replies.output(worker).map(|out| out.split_off(start));
+        self.replies.hold(Some(newest));
+        let Some((out, answer)) = self.replies.output(worker).zip(answer) else { return start };
+        out.extend_from_slice(&answer);
+        out.len() - answer.len()
+    }
+
+    fn answer_read(
+        &mut self,
+        worker: WorkerId,
+        read: &ReadHeader,
+        body: &[u8],
+        now_ms: u64,
+    ) -> Served {
         self.mark.turn();
         match self.gate(read, body) {
             Gate::Open => {}
@@ -386,14 +452,14 @@ impl Executor {
             return Served::Later(Condition::Room);
         }
         let Some(out) = self.replies.output(worker) else { return Served::Yes };
-        let start = begin_answer(out, read.tag);
+        let mut start = begin_answer(out, read.tag);
         let resp3 = read.flags & flags::RESP3 != 0;
         faults::strike(body, || true);
         self.engine.heed_flags(read.flags);
         let begun = self.slot_usage.is_on().then(|| (clock::instant(), out.len()));
         let outcome =
             surges::count(|| self.engine.read(now_ms, read.db, resp3, read.op, body, out));
-        if let (Some((begun, replied)), ReadOutcome::Done) = (begun, outcome) {
+        if let (Some((begun, replied)), ReadOutcome::Done | ReadOutcome::Dirty) = (begun, outcome) {
             self.slot_usage.command(read.slot, body.len(), || clock::since(begun));
             self.slot_usage.reply(read.slot, out.len() - replied);
         }
@@ -407,7 +473,7 @@ impl Executor {
                 out.extend_from_slice(b"-ERR a write was sent as a read\r\n");
                 finish_answer(out, start, AnswerStatus::Reply);
             }
-            ReadOutcome::Done => {
+            ReadOutcome::Done | ReadOutcome::Dirty => {
                 let status = match read.op {
                     ReadOp::Command | ReadOp::Publish | ReadOp::NameSlow | ReadOp::Snapshot => {
                         AnswerStatus::Reply
@@ -415,6 +481,9 @@ impl Executor {
                     ReadOp::WatchVersions => AnswerStatus::WatchVersions,
                 };
                 finish_answer(out, start, status);
+                if outcome == ReadOutcome::Dirty {
+                    start = self.hold_dirty_answer(worker, start);
+                }
                 if read.op == ReadOp::Snapshot
                     && let Some(question) = Question::decode(body)
                 {
@@ -436,7 +505,9 @@ impl Executor {
 
     /// Tells workers which of their requests the slow log has, behind the answers to them.
     pub(super) fn ask_for_slow_clients(&mut self) {
+        let holding = self.replies.holding();
         for (worker, tag, entry) in self.slowlog.take_unnamed() {
+            self.replies.hold(holding.or_else(|| self.ahead.newest()));
             if self.primary
                 && self.replies.wants_slow(worker)
                 && let Some(out) = self.replies.output(worker)
@@ -444,6 +515,7 @@ impl Executor {
                 push_slow(out, tag, entry);
             }
         }
+        self.replies.hold(holding);
     }
 
     /// The rounds of these tokens have no answer.

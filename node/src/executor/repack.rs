@@ -207,7 +207,8 @@ impl Executor {
             if waste == Waste::Pressing && self.shared.is_serving() {
                 self.hand_over();
             }
-        } else if !self.waits_its_turn(waste) && self.may_be_repacked(waste) {
+        } else if !self.waits_its_turn(waste) && self.may_be_repacked(waste) && self.is_committed()
+        {
             self.repack();
         }
     }

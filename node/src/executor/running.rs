@@ -44,6 +44,8 @@ impl Executor {
         self.primary
             && !is_watched
             && !is_busy
+            && !self.ahead.is_draining
+            && !self.engine.is_stale()
             && self.trials.is_empty()
             && !self.engine.has_garbage()
             && self.reads.parked() == 0
@@ -68,6 +70,10 @@ impl Executor {
     }
 
     fn count_cheap_records(&self, entry: &Committed) -> Option<usize> {
+        if self.ahead.newest().is_some_and(|it| it.term == entry.term && it.index >= entry.index) {
+            // It is executed already.
+            return Some(0);
+        }
         let is_plain = entry.kind == EntryKind::Normal
             && matches!(self.aside.treatment_of(entry), Treatment::Plain);
         self.count_cheap(Records::new(entry.data.get(BATCH_HEADER_LEN..).filter(|_| is_plain)?))
@@ -76,7 +82,11 @@ impl Executor {
     fn count_cheap_commands(&self, input: &ToExecutor) -> Option<usize> {
         match input {
             // What another thread allocates is of no use to this one when it is freed (`replica_thread`).
-            ToExecutor::Committed(_) if self.may_fill_up() => None,
+            ToExecutor::Execute(_) if self.may_fill_up() => None,
+            ToExecutor::Committed(_) if self.may_fill_up() && self.ahead.is_empty() => None,
+            ToExecutor::Execute(requests) => {
+                self.count_cheap(Records::new(&requests.data[BATCH_HEADER_LEN..]))
+            }
             ToExecutor::Committed(entries) if entries.len() <= CHEAP_COMMANDS_MAX => {
                 entries.iter().map(|entry| self.count_cheap_records(entry)).sum()
             }
@@ -97,6 +107,7 @@ impl Executor {
         self.mark.turn();
         self.replies.refresh(&self.node.links);
         inputs.drain(..).for_each(|input| self.handle(input));
+        self.execute_next();
         if !self.torn {
             self.settle();
             self.replies.flush();
@@ -142,8 +153,10 @@ impl Turn for Running {
         executor.shared.thread.store(own_thread, Ordering::Relaxed);
         let now = clock::instant();
         self.next_duty = self.next_duty.min(now + DUTY_PERIOD);
-        let is_done =
-            !executor.stopped && executor.note_memory() == 0 && !executor.reads.wait_for_room();
+        let is_done = !executor.stopped
+            && executor.note_memory() == 0
+            && !executor.reads.wait_for_room()
+            && !executor.engine.is_stale();
         self.deadline = self.deadline.min(if is_done { self.next_duty } else { now });
         false
     }

@@ -108,9 +108,13 @@ impl Executor {
         }
         let keys_max = self.settings.tracking_table_max_keys;
         let memory_bytes = self.node.memory_bytes / self.memory.shards();
+        let holding = self.replies.holding();
         while let Some((key, readers)) = self.tracked.surplus(keys_max, memory_bytes) {
+            // Behind the answers to the reads of that key.
+            self.replies.hold(self.ahead.newest());
             readers.iter().for_each(|&worker| self.invalidate(worker, 0, &[&key]));
         }
+        self.replies.hold(holding);
         self.watch_for_others();
     }
 

@@ -4,10 +4,12 @@
 //! writes to the connection itself if nothing else waits there: that is cheaper than to wake the link's
 //! writer. What the connection does not take at once gathers for the writer.
 
+mod commit_queue;
 mod parcel;
 mod replies;
 mod unasked;
 
+pub(crate) use commit_queue::{CommitQueue, Ticket};
 pub(crate) use parcel::SharedMessage;
 pub(crate) use replies::{
     Replies, TOO_LONG, abandon_answer, begin_answer, finish_answer, not_primary_payload,

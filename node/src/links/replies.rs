@@ -1,5 +1,6 @@
 //! What one thread gathers for the links, and the frames of answers.
 
+use super::commit_queue::{CommitQueue, Held, Ticket};
 use super::parcel::{Parcel, SharedMessage};
 use super::unasked::{Ledger, Unasked};
 use super::{AT_ONCE_BYTES_MAX, KEPT_BYTES_MAX, Link, LinkTable};
@@ -29,6 +30,12 @@ pub(crate) struct Replies {
     /// What its buffers may keep together, if it is one of many.
     pub(crate) share_bytes: Option<usize>,
     ledger: Arc<Ledger>,
+    /// Where an executor's held output goes.
+    commit_queue: Arc<CommitQueue>,
+    /// The commit that [`Gathered::held`] waits for.
+    ticket: Option<Ticket>,
+    /// What is appended now is held.
+    is_holding: bool,
 }
 
 struct Gathered {
@@ -36,9 +43,66 @@ struct Gathered {
     parcel: Parcel,
     /// The last one that the link was told.
     moment_ms: u64,
+    held: Parcel,
+    /// The last one in `held`, which may never be sent.
+    held_moment_ms: u64,
+    /// The tags of the reads that `held` answers.
+    held_reads: Vec<u64>,
+}
+
+impl Gathered {
+    fn new(link: Arc<Link>) -> Self {
+        let (parcel, held) = Default::default();
+        Self { link, parcel, moment_ms: 0, held, held_moment_ms: 0, held_reads: Vec::new() }
+    }
+
+    fn len(&self) -> usize {
+        self.parcel.len() + self.held.len()
+    }
+
+    /// The parcel that is appended to, and the last moment that it has told.
+    #[inline]
+    fn open(&mut self, is_holding: bool) -> (&Link, &mut Parcel, &mut u64) {
+        match is_holding {
+            true => (&self.link, &mut self.held, &mut self.held_moment_ms),
+            false => (&self.link, &mut self.parcel, &mut self.moment_ms),
+        }
+    }
 }
 
 impl Replies {
+    /// For an executor.
+    pub(crate) fn with_commit_queue(commit_queue: Arc<CommitQueue>) -> Self {
+        Self { commit_queue, ..Self::default() }
+    }
+
+    /// What is appended from now on leaves only at the commit of this entry; without one, at the next flush.
+    #[inline]
+    pub(crate) fn hold(&mut self, ticket: Option<Ticket>) {
+        if ticket.is_some() && ticket != self.ticket {
+            self.flush();
+            self.ticket = ticket;
+        }
+        self.is_holding = ticket.is_some();
+    }
+
+    /// See [`Self::hold`].
+    pub(crate) fn holding(&self) -> Option<Ticket> {
+        self.ticket.filter(|_| self.is_holding)
+    }
+
+    /// The read with this tag has a held answer. If that is never sent, it is told to ask another primary.
+    pub(crate) fn note_held_read(&mut self, worker: WorkerId, tag: u64) {
+        if let Some(out) = self.gathered(worker) {
+            out.held_reads.push(tag);
+        }
+    }
+
+    /// Has a request sent again later.
+    pub(crate) fn busy(&mut self, to: WorkerId, tag: u64) {
+        self.answer(to, tag, AnswerStatus::Busy, &[]);
+    }
+
     /// Looks whether links came or went. Called once per batch.
     pub(crate) fn refresh(&mut self, table: &LinkTable) {
         let version = table.version.load(Ordering::Acquire);
@@ -48,8 +112,7 @@ impl Replies {
         self.flush();
         self.version = version;
         self.ledger = Arc::clone(&table.ledger);
-        let begin = |link| Gathered { link, parcel: Parcel::default(), moment_ms: 0 };
-        self.outputs = lock(&table.links).values().cloned().map(begin).collect();
+        self.outputs = lock(&table.links).values().cloned().map(Gathered::new).collect();
         self.last = 0;
     }
 
@@ -93,18 +156,28 @@ impl Replies {
         self.answer(to, tag, AnswerStatus::NotPrimary, &not_primary_payload(term, leader));
     }
 
-    /// Hands everything to the links.
+    /// Hands everything to the links, or to the commit queue.
     pub(crate) fn flush(&mut self) {
         let share_bytes =
             self.share_bytes.map_or(KEPT_BYTES_MAX, |bytes| bytes / self.outputs.len().max(1));
         for out in &mut self.outputs {
             out.link.push(&mut out.parcel, share_bytes);
+            if let Some(ticket) =
+                self.ticket.filter(|_| !out.held.is_empty() || !out.held_reads.is_empty())
+            {
+                let (link, parcel) = (Arc::clone(&out.link), std::mem::take(&mut out.held));
+                // The next batch has about as many answers.
+                out.held.frames.reserve(parcel.frames.len().min(share_bytes));
+                out.held_moment_ms = 0;
+                let reads = std::mem::take(&mut out.held_reads);
+                self.commit_queue.hold(ticket, Held { link, parcel, reads });
+            }
         }
     }
 
     /// What the next [`Self::flush`] hands on, without shared messages.
     pub(crate) fn gathered_bytes(&self) -> usize {
-        self.outputs.iter().map(|out| out.parcel.frames.len()).sum()
+        self.outputs.iter().map(|out| out.parcel.frames.len() + out.held.frames.len()).sum()
     }
 
     /// The workers with a link.
@@ -114,19 +187,20 @@ impl Replies {
 
     /// The frames under way to a worker, to be extended with [`begin_answer`]; `None` without a link.
     pub(crate) fn output(&mut self, worker: WorkerId) -> Option<&mut Vec<u8>> {
-        let moment_ms = self.moment_ms;
-        let out = self.gathered(worker)?;
-        if out.moment_ms != moment_ms && out.link.wants_moments.load(Ordering::Relaxed) {
-            out.moment_ms = moment_ms;
-            put_moment(moment_ms, &mut out.parcel.frames);
+        let (moment_ms, is_holding) = (self.moment_ms, self.is_holding);
+        let (link, parcel, told_ms) = self.gathered(worker)?.open(is_holding);
+        if *told_ms != moment_ms && link.wants_moments.load(Ordering::Relaxed) {
+            *told_ms = moment_ms;
+            put_moment(moment_ms, &mut parcel.frames);
         }
-        Some(&mut out.parcel.frames)
+        Some(&mut parcel.frames)
     }
 
     /// So much of a worker's output is [`unasked`](super::unasked).
     pub(crate) fn count_unasked(&mut self, worker: WorkerId, bytes: usize) {
-        if let Some(out) = self.gathered(worker) {
-            out.parcel.unasked.add(&out.link.ledger, Unasked { to_send: bytes, held: bytes });
+        let is_holding = self.is_holding;
+        if let Some((link, parcel, _)) = self.gathered(worker).map(|out| out.open(is_holding)) {
+            parcel.unasked.add(&link.ledger, Unasked { to_send: bytes, held: bytes });
         }
     }
 
@@ -137,8 +211,9 @@ impl Replies {
 
     /// Appends a message to a worker's output without a copy.
     pub(crate) fn send_shared(&mut self, worker: WorkerId, message: &SharedMessage) {
-        if let Some(out) = self.gathered(worker) {
-            out.parcel.share(&out.link.ledger, message);
+        let is_holding = self.is_holding;
+        if let Some((link, parcel, _)) = self.gathered(worker).map(|out| out.open(is_holding)) {
+            parcel.share(&link.ledger, message);
         }
     }
 
@@ -191,7 +266,7 @@ impl Replies {
         late_at: Option<Duration>,
     ) -> Vec<WorkerId> {
         let bytes = |out: &Gathered| {
-            out.parcel.len() + out.link.backlog() + out.link.at_writer.load(Ordering::Relaxed)
+            out.len() + out.link.backlog() + out.link.at_writer.load(Ordering::Relaxed)
         };
         let all: usize = self.outputs.iter().map(bytes).sum();
         // Slow links leave half of it to those that keep up.
@@ -216,9 +291,10 @@ impl Replies {
         self.gathered(worker).is_some_and(|out| out.link.wants_nested_calls.load(Ordering::Relaxed))
     }
 
-    /// Bytes that wait to be written to a worker.
+    /// Bytes that wait to be written to a worker, or for a commit.
     pub(crate) fn backlog(&mut self, worker: WorkerId) -> usize {
-        self.gathered(worker).map_or(0, |out| out.parcel.len() + out.link.backlog())
+        self.commit_queue.len_bytes()
+            + self.gathered(worker).map_or(0, |out| out.len() + out.link.backlog())
     }
 
     fn gathered(&mut self, worker: WorkerId) -> Option<&mut Gathered> {

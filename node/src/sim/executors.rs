@@ -7,6 +7,7 @@ use crate::messages::ToExecutor;
 use crate::shared::NodeShared;
 use holdfast_proto::ids::ShardId;
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 
 #[derive(Default)]
 pub(crate) struct Executors {
@@ -66,6 +67,9 @@ impl Executors {
                 _ => {}
             }
         }
+        let repairs = |hosted: &Hosted| hosted.shared.counters.repairs.load(Ordering::Relaxed);
+        let before = repairs(hosted);
         hosted.turn(&mut inputs, &node.stop, node.incarnation % 4 == 1);
+        self.history.extend((before..repairs(hosted)).map(|_| History::Repaired));
     }
 }

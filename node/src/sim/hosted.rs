@@ -142,7 +142,11 @@ pub(super) fn commands_in(inputs: &[ToExecutor]) -> Vec<Place> {
 }
 
 fn commands_of(Committed { index, data, .. }: &Committed) -> impl Iterator<Item = Place> {
-    let records = holdfast_engine::replay::records(index.0, data).into_iter();
+    // What a primary has executed is never deferred.
+    let records = holdfast_engine::replay::records(index.0, data)
+        .ok()
+        .filter(|_| !holdfast_proto::frame::is_executed(data))
+        .into_iter();
     let commands = records.flat_map(|(_, it)| it).flatten().filter(|it| it.header.is_command());
     commands.map(|record| Place { index: *index, record: record.number })
 }

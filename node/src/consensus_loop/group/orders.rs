@@ -27,7 +27,7 @@ pub(super) enum Awaited {
 const TRANSFER_TICKS: u32 = 20;
 
 impl Group {
-    pub(crate) fn order(&mut self, now: Duration, shell: &Shell, order: Order, asker: OrderAsker) {
+    pub(super) fn obey(&mut self, now: Duration, shell: &Shell, order: Order, asker: OrderAsker) {
         let refused = |reason: String| Err((reason, Duration::ZERO));
         let result = match order {
             Order::ForgetLeader(order) => {
@@ -151,7 +151,7 @@ impl Group {
         })
     }
 
-    fn answer(&self, asker: OrderAsker, result: Result<(), (String, Duration)>) {
+    pub(super) fn answer(&self, asker: OrderAsker, result: Result<(), (String, Duration)>) {
         let done = result.is_ok();
         let (reason, retry_after) = result.err().unwrap_or_default();
         let retry_after_us = retry_after.as_micros() as u64;
@@ -167,7 +167,7 @@ impl Group {
     }
 
     /// The live voter that has most of the log, and could serve; `None` unless this replica leads such a one.
-    fn best_successor(&self) -> Option<RaftId> {
+    pub(super) fn best_successor(&self) -> Option<RaftId> {
         let peers = self.replica.progress();
         let heirs = peers.iter().filter(|peer| self.is_heir(peer));
         heirs.max_by_key(|peer| peer.matched).map(|peer| peer.raft_id)

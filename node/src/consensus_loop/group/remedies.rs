@@ -134,8 +134,13 @@ impl Group {
     }
 
     fn spare_others(&mut self, now: Duration, shell: &Shell, why: Why) {
+        let executes = self.executing.has_batch();
+        if executes && why == Why::Bystander {
+            // Nothing of its batch is in the log.
+            return self.handle.shared.attempt.close();
+        }
         self.last_decision = self.last_decision.or_else(|| {
-            let at = self.decide_attempt(now, shell, why)?;
+            let at = if executes { self.quarantine(now, shell) } else { self.decide_attempt(now, shell, why) }?;
             tracing::warn!(shard = %self.shard(), %at, ?why, "a record is quarantined before the others try it");
             Some(at)
         });
@@ -306,6 +311,7 @@ impl Group {
             let is_own = self.serves && first.index > self.replica.own_entry();
             let is_inherited = shared.backlog.inherited(term).is_some_and(|from| from <= first.index);
             let may =  term == self.term
+                && !self.executing.has_batch()
                 && (is_own || is_inherited)
                 && self.impasse.are_all_before(first, others.filter(|id| *id != shared.raft_id));
             let decision = SetAside::backlog(first.index, first.record);

@@ -1,0 +1,85 @@
+"""What follows from the primary executing first: scripts, transactions and WATCH, beside a real Redis."""
+
+import contextlib
+import unittest
+
+import cluster
+from resp import Holdfast
+from test_differences import Servers, until
+
+ENDLESS = "redis.call('set', KEYS[1], 'after') while true do end"
+
+
+class LikeRedis(Servers):
+    def test_a_script_runs_to_its_end(self):
+        def program(server):
+            with server.connect() as c:
+                c("EVAL", "for i = 1, 1e6, 5 do redis.call('rpush', KEYS[1], i, i+1, i+2, i+3, i+4) end", 1, "q")
+                return c("EVAL", "for i = 1, 500 do redis.call('lrem', KEYS[1], 1, i) end", 1, "q"), c("LLEN", "q")
+
+        self.assertEqual(self.same(program), (None, 999_500))
+
+    def test_publish_and_pubsub_in_transactions_and_scripts(self):
+        def program(server):
+            with server.connect() as listener, server.connect() as c:
+                listener("SUBSCRIBE", "news")
+                c("MULTI"), c("PUBLISH", "news", "one")
+                counts = [c("EXEC"), c("EVAL", "return redis.call('publish', 'news', 'two')", 0)]
+                counts.append(c("EVAL", "return redis.call('pubsub', 'numsub', 'news')[2]", 0))
+                return counts, [listener.read()[-1] for _ in range(2)]
+
+        self.assertEqual(self.same(program)[0], [[1], 1, 1])
+
+    def test_libraries_and_interpreters_keep_their_state(self):
+        code = "#!lua name=count\nlocal n = 0 redis.register_function('count', function() n = n + 1 return n end)"
+
+        def program(server):
+            with server.connect() as c:
+                c("FUNCTION", "LOAD", "REPLACE", code)
+                seen = [c("FCALL", "count", 1, "k") for _ in range(3)]
+                c("FUNCTION", "DELETE", "count")
+                c("EVAL", "math.randomseed(7)", 1, "k")
+                return seen + [c("EVAL", "return math.random(1e9)", 1, "k") for _ in range(2)]
+
+        self.assertEqual(self.same(program)[:3], [1, 2, 3])
+
+    def test_watch_ignores_other_keys(self):
+        def program(server):
+            with contextlib.ExitStack() as stack:
+                writer, *watchers = [stack.enter_context(server.connect()) for _ in range(21)]
+                for number, watcher in enumerate(watchers):
+                    watcher("WATCH", f"{{k}}watched{number}")
+                writer("EVAL", "for i = 1, 50000 do redis.call('set', KEYS[1] .. i, 1) end", 1, "{k}")
+                writer("FLUSHDB")
+                writer("SET", "{k}watched0", 1)
+                return [(watcher("MULTI"), watcher("INCR", "{k}n"), watcher("EXEC"))[2] for watcher in watchers]
+
+        self.assertEqual(self.same(program), [None] + [[number] for number in range(1, 20)])
+
+
+class LongScripts(Servers):
+    def test_others_are_told_busy_and_can_kill_a_script(self):
+        def program(server):
+            with server.connect() as runner, server.connect() as reader, server.connect() as writer:
+                writer("SET", "k", "before")
+                runner.send("EVAL", "while true do end", 1, "k")
+                runner.send("APPEND", "k", ", behind")
+                read = until(lambda: (reply := reader("GET", "k")) != "before" and reply, seconds=20)
+                seen = [read, writer("SET", "k", "refused"), writer("SCRIPT", "KILL")]
+                return seen + [runner.read()[:42], runner.read(), reader("GET", "k")]
+
+        self.assertTrue(self.same(program)[0].startswith("BUSY"))
+
+    def test_a_script_that_is_killed_after_it_has_written_leaves_nothing(self):
+        server = Holdfast()
+        with server.connect() as runner, server.connect() as c:
+            c("SET", "k", "before")
+            runner.send("EVAL", ENDLESS, 1, "k")
+            until(lambda: c("SCRIPT", "KILL") == "OK")
+            self.assertIn("Nothing that its request wrote is kept", runner.read())
+            self.assertEqual([c("GET", "k"), c("APPEND", "k", "!")], ["before", 7])
+        until(lambda: cluster.operator("status")["condition"] == "healthy", seconds=30)
+
+
+if __name__ == "__main__":
+    unittest.main()

@@ -1,0 +1,267 @@
+//! A primary executes a batch before the log has it. Its state is then *ahead* of the log, and whatever tells of that
+//! waits in the [commit queue](crate::links::CommitQueue).
+//!
+//! The consensus loop hands over one batch at a time, with the index that its entry will have, and proposes nothing
+//! else until that entry is back. A batch whose entry is committed needs no applying. If another entry is committed in
+//! its place, the state is [repaired](super::repair).
+
+use super::Executor;
+use crate::allocator::{growth_bytes_max, surges};
+use crate::links::Ticket;
+use crate::lock::lock;
+use crate::loops::Told;
+use crate::mark::Place;
+use crate::messages::{Requests, ToConsensus};
+use bytes::Bytes;
+use holdfast_consensus::{Committed, EntryKind};
+use holdfast_engine::{Allowance, Execution, Lookahead, MoveError, may_run_script, replay};
+use holdfast_platform::{clock, faults};
+use holdfast_proto::frame::{BATCH_HEADER_LEN, BatchHeader, RecordHeader, RecordOp, flags};
+use holdfast_proto::ids::{LogIndex, WorkerId};
+use std::collections::VecDeque;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+/// One script may add a quarter of the memory that is left to the log, since an entry is held several
+/// times on its way; but always this much.
+const EFFECTS_BYTES_MIN: u64 = 8 << 20;
+
+/// After so long a batch's further scripts are sent back. They come again behind other clients' requests, unless their
+/// own clients have left.
+const LONG_BATCH: Duration = Duration::from_secs(2);
+
+/// Several fsyncs. A log that hangs must not hold other shards up.
+const LONG_ANSWERS_WAIT_MAX: Duration = Duration::from_millis(100);
+
+/// A batch that is executed and not known to be committed.
+struct Uncommitted {
+    ticket: Ticket,
+    /// Its random seed tells the entry from any other.
+    header: BatchHeader,
+    executed_at: Instant,
+    /// Published at the commit.
+    audit: Option<[u8; 16]>,
+    /// Answered at the commit.
+    move_steps: Vec<(u64, Result<(), MoveError>)>,
+}
+
+/// How far a primary is ahead of its log.
+#[derive(Default)]
+pub(super) struct Ahead {
+    /// Oldest first. The first follows on [`Executor::applied`].
+    batches: VecDeque<Uncommitted>,
+    /// Handed over, and not yet executed.
+    pub(super) next: Option<Requests>,
+    /// Something needs a committed state, so the next batch waits until the others are committed.
+    pub(super) is_draining: bool,
+    /// The last entry whose output has messages: later ones must not overtake them.
+    pub(super) messages_until: LogIndex,
+    /// See [`Committed::recovery`]; of the last applied entry.
+    pub(super) recovery: u64,
+}
+
+impl Ahead {
+    pub(super) fn is_empty(&self) -> bool {
+        self.batches.is_empty()
+    }
+
+    /// The commit of this entry is that of all that the state has.
+    pub(super) fn newest(&self) -> Option<Ticket> {
+        self.batches.back().map(|batch| batch.ticket)
+    }
+
+    /// Since when the log has committed nothing that it could have.
+    pub(super) fn waiting_since(&self) -> Option<Instant> {
+        self.batches.front().map(|batch| batch.executed_at)
+    }
+}
+
+impl Executor {
+    /// The last entry that the state has, committed or not.
+    pub(super) fn executed_index(&self) -> LogIndex {
+        self.ahead.newest().map_or(self.applied, |ticket| ticket.index)
+    }
+
+    /// Whether the state is that of [`Self::applied`], so that it may be saved or handed out. If it is only ahead, it will
+    /// be after the next commit, provided that the caller asks in every turn.
+    pub(super) fn is_committed(&mut self) -> bool {
+        let is_stale = self.engine.is_stale();
+        self.ahead.is_draining |= !self.ahead.is_empty() && !is_stale;
+        self.ahead.is_empty() && !is_stale
+    }
+
+    /// Executes the batch that waits, unless it has to wait on.
+    pub(super) fn execute_next(&mut self) {
+        if self.holds.is_active() && self.ahead.next.is_some() {
+            return self.holds.defer(clock::instant(), Vec::new());
+        }
+        if self.ahead.is_draining || self.stopped {
+            return;
+        }
+        let Some(requests) = self.ahead.next.take() else { return };
+        self.note_role();
+        let Ticket { term, index } = requests.ticket;
+        let is_fit = self.shared.is_serving()
+            && self.shared.term() == term
+            && self.executed_index().0 + 1 == index.0
+            && !self.engine.is_stale();
+        let has_parked = self.reads.parked() > 0;
+        if has_parked {
+            lock(&self.shared.parked_reads).extend(self.reads.repeatable());
+        }
+        let entry = is_fit.then(|| self.execute(&requests));
+        if has_parked {
+            lock(&self.shared.parked_reads).clear();
+        }
+        let (shard, mut told) = (self.shared.shard, Told::default());
+        self.node.consensus.send_quietly(ToConsensus::Executed { shard, term, entry }, &mut told);
+        if surges::is_counting() {
+            self.replies.flush();
+            surges::apart(|| self.node.consensus.help(std::mem::take(&mut told)));
+            self.await_long_answers();
+        }
+        // Reads that waited for these writes leave with them.
+        self.serve_ready_reads();
+        self.replies.flush();
+        surges::hand_on();
+        self.node.consensus.help(told);
+    }
+
+    /// Other shards make no long answers until the links have these, or all would hold theirs at once.
+    #[cold]
+    fn await_long_answers(&self) {
+        let until = clock::instant() + LONG_ANSWERS_WAIT_MAX;
+        while self.shared.commit_queue.len_bytes() > 0 && clock::instant() < until {
+            std::thread::sleep(LONG_ANSWERS_WAIT_MAX / 200);
+        }
+    }
+
+    fn execute(&mut self, Requests { ticket, data, disk_bytes }: &Requests) -> Bytes {
+        let (header, records) =
+            replay::records(ticket.index.0, data).expect("its own loop made it");
+        self.watch_for_others();
+        self.shared.publish_level(header.level);
+        self.bound_replies(true);
+        self.replies.hold(Some(*ticket));
+        self.replies.moment_ms = header.time_ms.saturating_add_signed(self.engine.clock_ahead_ms());
+        let mut execution =
+            self.engine.begin_batch(data.clone(), header, self.allowance(*disk_bytes));
+        let mut lookahead = Lookahead::of_entry(&self.engine, &data[BATCH_HEADER_LEN..]);
+        let (begun, mut ordinal, mut audit) = (clock::instant(), 0, None);
+        let (mut clock, place) = (begun, self.ahead.recovery << 48 | ticket.index.0);
+        self.peaks.begin_entry(begun, &self.engine);
+        // The link has checked that each record is whole.
+        for replay::Record { number, header: request, body } in records.map_while(Result::ok) {
+            lookahead.advance(&self.engine);
+            let is_late = clock - begun > LONG_BATCH && may_run_script(request.op, body);
+            if is_late || self.engine.is_stale() {
+                execution.skip(&request);
+                self.replies.busy(request.worker, request.tag);
+                continue;
+            }
+            let before = self.before_record(&request);
+            let at = Place { index: ticket.index, record: number };
+            let is_refused = self.execute_request(&mut execution, at, &request, body);
+            self.deliver_nested_calls(request.worker);
+            if !self.outcomes.effects.is_empty() {
+                self.ahead.messages_until = ticket.index;
+                self.deliver_effects(place, &mut ordinal, &request);
+            }
+            self.end_surge(true);
+            if request.worker == WorkerId::SHARD {
+                audit = self.after_own_record(&header, &request, body, is_refused).or(audit);
+            } else {
+                clock = self.after_request(ticket.index, &request, body, before, clock);
+            }
+            // Only now: an audit does its work behind its record.
+            self.mark.execute(0);
+        }
+        let entry = self.engine.end_batch(execution);
+        let move_steps = std::mem::take(&mut self.outcomes.steps);
+        let batch = Uncommitted { ticket: *ticket, header, executed_at: clock, audit, move_steps };
+        self.ahead.batches.push_back(batch);
+        // Its answers may leave before this thread hears of the commit.
+        self.mark.reach(self.shared.begin_entry(ticket.index).max(ticket.index));
+        self.slowlog.note_ends(&self.outcomes.completions);
+        self.answer_outcomes();
+        self.ask_for_slow_clients();
+        self.replies.hold(None);
+        self.checkpoint.replay += clock - begun;
+        if self.peaks.end_entry(clock - begun, &self.engine) {
+            self.checkpoint.note_peak();
+        }
+        self.publish_memory();
+        self.shared.is_stale.store(self.engine.is_stale(), Ordering::Relaxed);
+        self.note_memory();
+        entry
+    }
+
+    fn allowance(&self, disk_bytes: u64) -> Allowance {
+        let memory = growth_bytes_max().min(self.shared.followers_memory.load(Ordering::Relaxed));
+        // A batch may go half as far again as one script.
+        let bytes = (memory / 4).max(EFFECTS_BYTES_MIN).min(disk_bytes / 3 * 2);
+        Allowance {
+            grow_to: self.shared.grow_to.load(Ordering::Relaxed),
+            is_out_of_memory: self.shared.is_out_of_memory(),
+            effects_bytes_max: bytes.min(self.node.effects_bytes_max) as usize,
+        }
+    }
+
+    /// Returns whether it was refused as a poison request.
+    fn execute_request(
+        &mut self,
+        execution: &mut Execution,
+        place: Place,
+        header: &RecordHeader,
+        body: &[u8],
+    ) -> bool {
+        let id = super::quarantine::id_of(header);
+        if let Some(error) = self.refusal_of_poison(id, place, header, body) {
+            let header = RecordHeader { flags: header.flags | flags::REFUSED, ..*header };
+            self.engine.execute(execution, &header, error.as_bytes(), &mut self.outcomes);
+            return true;
+        }
+        self.mark.execute(id);
+        let mut execute = || {
+            faults::strike(body, || {
+                self.engine.lane_next(header.slot, header.worker).unwrap_or(1) == header.seq
+                    || matches!(header.op, RecordOp::Expire | RecordOp::Evict)
+            });
+            surges::count(|| self.engine.execute(execution, header, body, &mut self.outcomes));
+        };
+        // A thread that only helps may hold the consensus loop, which could then log no quarantine.
+        match self.effort.is_in_turn() {
+            true => self.shared.attempt.make(execute),
+            false => execute(),
+        }
+        false
+    }
+
+    /// Takes a committed entry if it is the oldest batch that is ahead. Any other means that all of those are lost.
+    pub(super) fn take_own_entry(&mut self, entry: &Committed) -> bool {
+        let Some(batch) = self.ahead.batches.pop_front() else { return false };
+        let is_own = entry.kind == EntryKind::Normal
+            && batch.ticket == Ticket { term: entry.term, index: entry.index }
+            && BatchHeader::decode(&entry.data).is_ok_and(|it| it.seed == batch.header.seed);
+        if !is_own {
+            self.ahead.batches.clear();
+            self.discard_batches(entry.index);
+            return false;
+        }
+        self.engine.commit_batch();
+        self.note_length(entry);
+        self.mark.leave(entry.index);
+        if let Some(digest) = batch.audit {
+            self.shared.publish_audit(entry.index, digest);
+        }
+        self.outcomes.steps = batch.move_steps;
+        self.answer_move_steps();
+        self.count_entry(batch.header.count, entry);
+        true
+    }
+
+    /// The state is another one.
+    pub(super) fn forget_batches(&mut self) {
+        self.ahead.batches.clear();
+    }
+}
