@@ -26,6 +26,9 @@ pub struct SimArgs {
     /// A minute without faults but with too little CPU time for every process.
     #[arg(long, group = "kind")]
     starved: bool,
+    /// Primaries lose their followers but not their clients, and execute what is never committed.
+    #[arg(long, group = "kind")]
+    deposed: bool,
     /// Unless slots move: archive the logs meanwhile, restore random moments, and compare them with the replicas.
     #[arg(long)]
     archived: bool,
@@ -102,6 +105,7 @@ fn kind(args: &SimArgs) -> PlanKind {
         (args.staged, PlanKind::Staged),
         (args.messages, PlanKind::Messages),
         (args.starved, PlanKind::Starved),
+        (args.deposed, PlanKind::Deposed),
         (args.blackout, PlanKind::Blackout),
         (args.deadly, PlanKind::Deadly),
         (args.moves, PlanKind::Moves),

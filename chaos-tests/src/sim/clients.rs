@@ -67,6 +67,9 @@ const MOVE_APART_US: u64 = 40_000;
 /// One of so many pushes is a script's, whose reply is long enough to be confirmed by itself.
 const SCRIPT_EVERY: u64 = 23;
 const PUSH_SCRIPT: &str = "return {redis.call('RPUSH', KEYS[1], ARGV[1]), string.rep('x', 3000)}";
+const ABORT_EVERY: u64 = 211;
+/// It writes more than a simulated node logs for one script. Nobody may ever see its token.
+const ABORTED_SCRIPT: &str = "redis.call('RPUSH', KEYS[1], ARGV[1], string.rep('x', 2^16))";
 
 /// A record with a token from here on ends the processes that execute it: so many digits are only there.
 const DEADLY: u64 = 666_666_000_000;
@@ -97,9 +100,12 @@ impl Key {
 
 impl Ask {
     /// The commands, as words.
-    fn commands(&self) -> Vec<Vec<String>> {
+    fn commands(&self, aborts_scripts: bool) -> Vec<Vec<String>> {
         let words = |words: &[&str]| words.iter().map(|w| (*w).to_owned()).collect::<Vec<_>>();
         match self {
+            Self::Push(key, token) if aborts_scripts && token % ABORT_EVERY == 0 => {
+                vec![words(&["EVAL", ABORTED_SCRIPT, "1", &key.name(), &token.to_string()])]
+            }
             Self::Push(key, token) if token % SCRIPT_EVERY == 0 => {
                 vec![words(&["EVAL", PUSH_SCRIPT, "1", &key.name(), &token.to_string()])]
             }
@@ -502,10 +508,11 @@ impl World {
         let by_and_by = stream || (!scan && self.clients.clients[client].rng.chance(30));
         let meets_move = stream && matches!(asks[..2], [Ask::Incr(_), Ask::Count(_)]);
         let mut apart_us = if meets_move { MOVE_APART_US } else { APART_US };
+        let aborts_scripts = self.plan.aborts_scripts() && self.now < self.plan.length;
         let mut parts = vec![BytesMut::new()];
         let mut ops = Vec::new();
         for ask in asks {
-            let commands = ask.commands();
+            let commands = ask.commands(aborts_scripts);
             if by_and_by {
                 parts.push(BytesMut::new());
             }
@@ -584,6 +591,12 @@ impl World {
                 (Ask::Push(..), Some([place, _padding])) => place.clone(),
                 _ => value,
             };
+            if let (Ask::Range(_), Some([.., last])) = (&known.ask, value.as_array())
+                && let Some(token) =
+                    last.as_bytes().and_then(|it| str::from_utf8(it).ok()?.parse().ok())
+            {
+                self.oracle.shown(token);
+            }
             known.returned = now;
             known.outcome = classify(&value);
             known.given_up = known.outcome == Outcome::Unknown;
@@ -620,8 +633,15 @@ const SET_ASIDE: &[u8] = b"ERR This command was not executed";
 
 fn is_outage(value: &Value) -> bool {
     let Value::Error(text) = value else { return false };
-    let codes =
-        [&b"CLUSTERDOWN"[..], b"OUTCOMEUNKNOWN", b"EXECABORT", b"MISCONF", b"TRYAGAIN", SET_ASIDE];
+    let codes = [
+        &b"CLUSTERDOWN"[..],
+        b"OUTCOMEUNKNOWN",
+        b"EXECABORT",
+        b"MISCONF",
+        b"TRYAGAIN",
+        b"OOM Script stopped",
+        SET_ASIDE,
+    ];
     codes.iter().any(|code| text.starts_with(code))
 }
 
@@ -645,8 +665,9 @@ fn fits(ask: &Ask, value: &Value) -> Result<(), &'static str> {
         }
         Ask::Range(_) | Ask::Members(_) | Ask::CountBoth(_) => matches!(value, Value::Array(_)),
         Ask::Publish(Channel { logged: false, .. }, _) => matches!(value, Value::Integer(0..)),
-        Ask::Publish(..) => matches!(value, Value::Array(items)
-            if matches!(items[..], [Value::Integer(0)])),
+        Ask::Publish(..) => {
+            matches!(value, Value::Array(items) if matches!(items[..], [Value::Integer(0..)]))
+        }
         Ask::PushBoth(..) => matches!(value, Value::Array(items)
             if matches!(items[..], [Value::Integer(1..), Value::Integer(1..)])),
         Ask::Count(_) | Ask::Get(_) | Ask::Pop(_) | Ask::Take(_) => {

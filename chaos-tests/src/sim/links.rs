@@ -1,7 +1,7 @@
 //! Proxy workers, their links to the nodes, and the way between clients and proxies.
 
 use holdfast_proxy::core::index::{ClientIndex, LinkIndex};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -92,8 +92,8 @@ pub(crate) struct Conn {
     to_proxy: VecDeque<(Duration, Vec<u8>)>,
     input: BytesMut,
     worker: WorkerId,
-    /// Tags of the writes that were sent.
-    writes: BTreeSet<u64>,
+    /// The writes that were sent, by their tags.
+    writes: BTreeMap<u64, RecordHeader>,
     reads: ReadOrder,
 }
 
@@ -373,7 +373,7 @@ impl World {
                 to_proxy: VecDeque::new(),
                 input: BytesMut::new(),
                 worker: WorkerId::default(),
-                writes: BTreeSet::new(),
+                writes: BTreeMap::new(),
                 reads: ReadOrder::default(),
             },
         );
@@ -601,7 +601,7 @@ fn note_requests(mut bytes: &[u8], conn: &mut Conn) {
         match request {
             RequestRef::Write { record, .. } => {
                 if let Ok(header) = RecordHeader::decode(record) {
-                    conn.writes.insert(header.tag);
+                    conn.writes.insert(header.tag, header);
                 }
             }
             RequestRef::Read { shard, header, body } => conn.reads.sent(shard, &header, body),
@@ -626,8 +626,8 @@ fn check_answers(
     while bytes.len() >= 4 {
         if let Ok(Some((answer, len))) = AnswerRef::decode(bytes) {
             let result = matches!(answer.status, AnswerStatus::Reply | AnswerStatus::Blocked);
-            if result && conn.writes.contains(&answer.tag) {
-                oracle.replied(conn.worker, answer.tag);
+            if result && let Some(write) = conn.writes.get(&answer.tag) {
+                oracle.replied(write);
             }
             if let Some(earlier) = conn.reads.answered(&answer) {
                 let text =

@@ -14,6 +14,7 @@
 mod archive;
 pub mod cli;
 mod clients;
+mod deposed;
 mod faults;
 mod links;
 mod machine;

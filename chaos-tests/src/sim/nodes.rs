@@ -208,6 +208,9 @@ impl World {
         process.take_events(&mut events);
         process.take_history(&mut history);
         let ids: Vec<(ShardId, RaftId)> = process.replicas().collect();
+        let when = |shard| {
+            process.status(shard).map_or((0, u64::MAX), |status| (status.recovery, status.term))
+        };
         for done in history {
             match done {
                 sim::History::Loaded { shard, raft_id, index } => {
@@ -216,11 +219,12 @@ impl World {
                     let recovery = stored.map_or(u64::MAX, |stored| stored.recovery.number);
                     self.oracle.restored(shard, raft_id, recovery, index);
                 }
+                sim::History::Committed { shard, raft_id, entry } => {
+                    self.oracle.saw_commit(shard, raft_id, when(shard), &entry);
+                }
+                sim::History::Repaired => self.totals.repairs += 1,
                 sim::History::Applied { shard, raft_id, entry } => {
-                    let status = process.status(shard);
-                    let when =
-                        status.map_or((0, u64::MAX), |status| (status.recovery, status.term));
-                    self.oracle.applied(shard, raft_id, when, &entry);
+                    self.oracle.applied(shard, raft_id, when(shard), &entry);
                 }
             }
         }

@@ -1,5 +1,6 @@
 //! What must hold after every step, checked from outside of the replicas.
 
+use holdfast_proto::slot::Slot;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -64,7 +65,9 @@ struct Shard {
 pub struct Oracle {
     shards: BTreeMap<ShardId, Shard>,
     /// Records that are committed: (worker, tag), which no worker uses twice.
-    records: BTreeSet<(WorkerId, u64)>,
+    records: BTreeSet<(WorkerId, Slot, u64)>,
+    /// Every number that a committed entry has as an argument, and so every committed token.
+    numbers: BTreeSet<u64>,
     /// For each loss of power, when that machine had last synced everything.
     cuts: Vec<Duration>,
     pub losses: Vec<Loss>,
@@ -181,7 +184,17 @@ impl Oracle {
 
     /// An executor got an entry: committed entries never change, and come in order. `current` is the
     /// replica's term.
-    pub fn applied(
+    pub fn applied(&mut self, shard: ShardId, id: RaftId, when: (u64, u64), entry: &Committed) {
+        let known = self.shards.entry(shard).or_default();
+        let before = known.applied.insert(id, entry.index.0);
+        if before.is_some_and(|before| entry.index.0 != before + 1) {
+            let text = format!("{shard}: replica {id} applies {} after {before:?}", entry.index);
+            return self.report("applied in order", text);
+        }
+        self.note_entry(shard, id, when, entry);
+    }
+
+    fn note_entry(
         &mut self,
         shard: ShardId,
         id: RaftId,
@@ -190,11 +203,6 @@ impl Oracle {
     ) {
         let at = self.now;
         let known = self.shards.entry(shard).or_default();
-        let before = known.applied.insert(id, entry.index.0);
-        if before.is_some_and(|before| entry.index.0 != before + 1) {
-            let text = format!("{shard}: replica {id} applies {} after {before:?}", entry.index);
-            return self.report("applied in order", text);
-        }
         if recovery != known.recovery {
             if recovery > known.recovery {
                 known.early.push((recovery, id, entry.index.0, entry.term.0));
@@ -236,9 +244,20 @@ impl Oracle {
         } else {
             known.time_ms = batch.time_ms;
         }
-        let mut records = &entry.data[BATCH_HEADER_LEN..];
+    }
+
+    /// Some replica has learnt that this entry is committed.
+    pub fn saw_commit(&mut self, shard: ShardId, id: RaftId, when: (u64, u64), entry: &Committed) {
+        self.note_entry(shard, id, when, entry);
+        let records =
+            entry.data.get(BATCH_HEADER_LEN..).filter(|_| entry.kind == EntryKind::Normal);
+        let mut records = records.unwrap_or_default();
+        let lines =
+            records.split(|byte| *byte == b'\n').filter_map(|line| line.strip_suffix(b"\r"));
+        self.numbers
+            .extend(lines.filter_map(|line| str::from_utf8(line).ok()?.parse::<u64>().ok()));
         while let Ok(header) = RecordHeader::decode(records) {
-            self.records.insert((header.worker, header.tag));
+            self.records.insert((header.worker, header.slot, header.seq));
             let len = RECORD_HEADER_LEN + header.body_len as usize;
             records = &records[len.min(records.len())..];
         }
@@ -290,9 +309,16 @@ impl Oracle {
         }
     }
 
+    /// A client is shown this token as an element of a list.
+    pub fn shown(&mut self, token: u64) {
+        if !self.numbers.contains(&token) {
+            self.report("no read of what is not committed", format!("a client has seen {token}"));
+        }
+    }
+
     /// A node answers a write with its result.
-    pub fn replied(&mut self, worker: WorkerId, tag: u64) {
-        if !self.records.contains(&(worker, tag)) {
+    pub fn replied(&mut self, &RecordHeader { worker, slot, seq, tag, .. }: &RecordHeader) {
+        if !self.records.contains(&(worker, slot, seq)) {
             let text = format!("{worker} got an answer for {tag:#x}, which nobody committed");
             self.report("no reply without commit", text);
         }

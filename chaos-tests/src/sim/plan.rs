@@ -347,6 +347,8 @@ pub enum PlanKind {
     Staged,
     /// [`Plan::messages`].
     Messages,
+    /// [`Plan::deposed`].
+    Deposed,
     /// [`Plan::starved`].
     Starved,
     /// [`Plan::blackout`].
@@ -371,11 +373,12 @@ pub enum PlanKind {
 
 impl PlanKind {
     /// All of them.
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 15] = [
         Self::Plain,
         Self::Staged,
         Self::Rush,
         Self::Messages,
+        Self::Deposed,
         Self::Starved,
         Self::Blackout,
         Self::Deadly,
@@ -395,6 +398,7 @@ impl PlanKind {
             Self::Rush => Plan::rush(seed),
             Self::Staged => Plan::staged(seed),
             Self::Messages => Plan::messages(seed),
+            Self::Deposed => Plan::deposed(seed),
             Self::Starved => return Plan::starved(seed),
             Self::Blackout => Plan::blackout(seed),
             Self::Deadly => Plan::deadly(seed),
@@ -417,6 +421,7 @@ impl PlanKind {
             Self::Rush => " --rush",
             Self::Staged => " --staged",
             Self::Messages => " --messages",
+            Self::Deposed => " --deposed",
             Self::Starved => " --starved",
             Self::Blackout => " --blackout",
             Self::Deadly => " --deadly",

@@ -3,7 +3,7 @@
 //! They may be one client's, of which the later must not see an older state. Histories show that only if a write
 //! falls just between the two, which takes thousands of seeds.
 
-use holdfast_proto::frame::{AnswerRef, AnswerStatus, ReadHeader, ReadOp};
+use holdfast_proto::frame::{AnswerRef, AnswerStatus, ReadHeader, ReadOp, flags};
 use holdfast_proto::ids::ShardId;
 
 use super::clients::COUNTER_PREFIX;
@@ -18,6 +18,8 @@ struct Read {
     body: Vec<u8>,
     /// For a write of its client, so that those of other clients may pass it.
     waits: bool,
+    /// Its client has no earlier read, so it may pass those that are held for a commit.
+    is_first: bool,
 }
 
 impl ReadOrder {
@@ -26,8 +28,8 @@ impl ReadOrder {
         self.0.retain(|read| read.tag as u32 != header.tag as u32);
         let prefix = COUNTER_PREFIX.as_bytes();
         if header.op == ReadOp::Command && body.windows(prefix.len()).any(|part| part == prefix) {
-            let waits = header.depends_on_seq > 0;
-            self.0.push(Read { tag: header.tag, shard, body: body.to_vec(), waits });
+            let (waits, is_first) = (header.depends_on_seq > 0, header.flags & flags::FIRST != 0);
+            self.0.push(Read { tag: header.tag, shard, body: body.to_vec(), waits, is_first });
         }
     }
 
@@ -44,6 +46,6 @@ impl ReadOrder {
             !earlier.waits && (earlier.shard, &earlier.body) == (read.shard, &read.body)
         };
         let passed = self.0[..at].iter().find(is_passed)?;
-        (answer.status == AnswerStatus::Reply).then_some(passed.tag)
+        (answer.status == AnswerStatus::Reply && !read.is_first).then_some(passed.tag)
     }
 }

@@ -156,7 +156,7 @@ impl Found {
         };
         format!(
             "{} seeds, {} failed; {} operations ({} answered, {} refused or unknown), {messages}{restored}{} entries, \
-             {} elections, {} checkpoints, {} states loaded, {} replicas replaced, \
+             {} elections, {} checkpoints, {} states loaded, {} repairs, {} replicas replaced, \
              {} recoveries that lost {} entries; faults: {}; {:.0} \
              seeds/minute, {:.0} simulated hours per CPU hour",
             self.seeds,
@@ -168,6 +168,7 @@ impl Found {
             totals.elections,
             totals.checkpoints,
             totals.snapshots,
+            totals.repairs,
             totals.replaced,
             totals.recoveries,
             totals.lost,

@@ -58,6 +58,13 @@ fn executors_between_the_steps_of_a_consensus_turn_keep_every_promise() {
 }
 
 #[test]
+fn deposed_primaries_are_repaired() {
+    let found = search(2, 5, 1, 3, None, Plan::deposed);
+    assert_eq!(found.failures, [], "{}", found.summary());
+    assert!(found.totals.repairs > 0, "{}", found.summary());
+}
+
+#[test]
 fn replicas_that_are_repacked_keep_every_promise() {
     for kind in [PlanKind::Plain, PlanKind::Deadly] {
         let found = search(0, 2, 1, 3, None, |seed| kind.plan(seed).with_holes());

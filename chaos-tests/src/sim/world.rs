@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_node::sim::{LEVEL, Part};
+use holdfast_node::sim::Part;
 use holdfast_proto::ids::{LogIndex, ShardId};
 use holdfast_proto::rng::Rng;
 use holdfast_proto::v1;
@@ -191,6 +191,8 @@ pub struct Totals {
     pub entries: u64,
     pub checkpoints: u64,
     pub snapshots: u64,
+    /// Of stale replicas, without a reload.
+    pub repairs: u64,
     /// Moments that were restored from the archive and compared.
     pub restored: u64,
     /// Turns of executors in the middle of a consensus loop's.
@@ -218,6 +220,7 @@ impl Totals {
         self.entries += other.entries;
         self.checkpoints += other.checkpoints;
         self.snapshots += other.snapshots;
+        self.repairs += other.repairs;
         self.restored += other.restored;
         self.interleaved += other.interleaved;
         self.replaced += other.replaced;
@@ -291,7 +294,8 @@ impl World {
             let per_mille = if plan.nights.is_empty() { 960 + rng.below(81) } else { 1000 };
             Clock::new(&mut rng, per_mille)
         };
-        let machines = (0..plan.nodes).map(|at| Machine::new(clock(at), LEVEL)).collect();
+        let machines =
+            (0..plan.nodes).map(|at| Machine::new(clock(at), plan.first_level())).collect();
         let proxies = (0..plan.proxies).map(|at| Proxy::new(clock(at))).collect();
         let sentinels = (0..plan.sentinels).map(|at| Sentinel::new(at, clock(at))).collect();
         let mut world = Self {
@@ -660,6 +664,7 @@ fn fixed_topology(plan: &Plan) -> v1::Topology {
         .collect();
     v1::Topology {
         version: 1,
+        level: plan.first_level().into(),
         cluster_id: super::CLUSTER.to_vec().into(),
         nodes,
         shards,
