@@ -160,7 +160,6 @@ fn formats_and_encodings_that_fail_are_charged() {
     }
 }
 
-/// `bench/script-costs` looks for more of these.
 #[test]
 fn functions_are_charged_by_the_length_of_what_they_read() {
     for (text, work) in [
