@@ -15,9 +15,8 @@
 //! A large machine has several, each for some of the shards (`loops`), and as many threads for links.
 //!
 //! A write in one breath: the link thread copies the record into its shard's chunk; the consensus
-//! thread stamps the chunk with time and seed and proposes it; followers and the log writer work
-//! on it at the same time; when a majority has it, the executor applies it and appends the answer
-//! to the link's buffer.
+//! thread stamps the chunk with time and seed; the executor executes it and returns the log entry; the
+//! consensus thread proposes that, and when a majority has it releases the answer to the link's buffer.
 //!
 //! In reading order: [`config`] and `identity`; `link_server` and `links` (the proxies' side);
 //! `consensus_loop` (all replicas), `log_writer`; `executor` (engine, reads, duties, checkpoints);

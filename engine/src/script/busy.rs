@@ -1,8 +1,8 @@
 //! The script that an engine runs now, as other threads see it: the one thing that reaches into a
 //! running engine from outside.
 //!
-//! What runs on one replica only can be ended: reads and trials (`trial.rs`). A record of the log runs on every
-//! replica, and some may have run it to its end already: it has to end in the same place on all of them, which
+//! What runs on one replica only can be ended: a primary's scripts, reads and trials (`trial.rs`). A log-first record runs
+//! on every replica, and some may have run it to its end already: it has to end in the same place on all of them, which
 //! its budget sees to. Whoever breaks it off all the same loses the engine.
 
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, Ordering};

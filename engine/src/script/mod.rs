@@ -1,11 +1,10 @@
 //! Scripting: EVAL and its kin, functions, on Lua 5.1.
 //!
 //! What is replicated is small: the *cache* of script bodies by their SHA-1 and the function
-//! *libraries* by name ([`Scripting`]). The Lua interpreter ([`vm::Vm`]) is a tool of one replica,
-//! made when first needed and thrown away when it has grown: it carries nothing from one script to the
-//! next that a script could see, so that every replica computes the same from the same record.
+//! *libraries* by name ([`Scripting`]). A primary runs scripts without a budget, and logs their writes.
 //!
-//! What keeps a script deterministic and bounded:
+//! Before [`EXECUTE_FIRST`](crate::EXECUTE_FIRST) every replica runs each script, which is then *metered*. The
+//! interpreter ([`vm::Vm`]) carries nothing from one such script to the next, and these keep it deterministic:
 //! - Time, random numbers and the database are those of the record.
 //! - Each run has a budget of instructions and of memory ([`meter::Meter`]), counted by the interpreter
 //!   in units that are the same on all replicas. Library functions are charged to it by what they do. A

@@ -516,7 +516,7 @@ impl Group {
             self.end_recovery(now, shell);
         }
         if self.executes_first(shell) {
-            return self.hand_over_batch(now, shell);
+            return self.dispatch_batch(now, shell);
         }
         while !self.executes_first(shell) && self.may_propose(now) {
             self.stamp_after_causes(now, shell);

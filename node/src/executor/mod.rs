@@ -1,13 +1,13 @@
 //! The executor: one thread that owns the engine of one replica.
 //!
-//! On a primary it executes batches ([`primary`]), elsewhere it applies committed ones. It serves reads, and while this replica
-//! is the primary proposes what time demands (expiry, ends of waits). Everything it is told comes
-//! through one mailbox; answers leave once per turn. A few cheap commands are executed by the thread that
-//! brings them ([`running`]).
+//! On a primary it executes batches ([`primary`]), serves reads, and proposes what time demands (expiry, ends of
+//! waits). On a follower it applies committed batches. Everything it is told comes through one mailbox; answers leave
+//! once per turn. A few cheap commands are executed by the thread that brings them ([`running`]).
 
 mod aside;
 mod audit;
 mod backlog;
+mod bookkeeping;
 mod checkpoint;
 mod duties;
 mod holds;
@@ -52,13 +52,12 @@ use holdfast_platform::clock;
 use holdfast_platform::faults::{self, Point};
 use holdfast_proto::events::EventClasses;
 use holdfast_proto::frame::{
-    BATCH_HEADER_LEN, BatchHeader, RECORD_HEADER_LEN, RecordHeader, RecordOp, flags, is_executed,
+    BATCH_HEADER_LEN, BatchHeader, RECORD_HEADER_LEN, RecordHeader, RecordOp, is_executed,
     sets_aside,
 };
 use holdfast_proto::glob::Allowance;
 use holdfast_proto::ids::{LogIndex, WorkerId};
-use holdfast_proto::inquiry::parse_checkpoint_request;
-use holdfast_proto::level::{EXECUTE_FIRST, LEVEL_MIN, describe_unknown};
+use holdfast_proto::level::{LEVEL_MIN, describe_unknown};
 use holdfast_proto::parameters::ClusterSettings;
 use holdfast_proto::v1;
 use holds::Holds;
@@ -162,14 +161,6 @@ pub(crate) struct Executor {
     /// What the engine reports.
     watched: Watched,
     stopped: bool,
-}
-
-/// How things stood before a record.
-#[derive(Clone, Copy)]
-struct BeforeRecord {
-    answers: usize,
-    replied_bytes: usize,
-    is_repeated: bool,
 }
 
 impl Executor {
@@ -668,85 +659,6 @@ impl Executor {
             self.note_spill(entry.index);
         }
         self.count_entry(batch.count, entry);
-    }
-
-    #[inline]
-    fn before_record(&self, header: &RecordHeader) -> BeforeRecord {
-        BeforeRecord {
-            answers: self.outcomes.completions.len(),
-            replied_bytes: self.outcomes.buf.len(),
-            // What is sent again is answered from its lane, in no time: only a log of everything would have it twice.
-            is_repeated: self.slowlog.takes_all()
-                && self.engine.lane_next(header.slot, header.worker) > Some(header.seq),
-        }
-    }
-
-    /// Keeps the statistics of a client's record that began at `begun`. Returns the time.
-    #[inline]
-    fn after_request(
-        &mut self,
-        index: LogIndex,
-        header: &RecordHeader,
-        body: &[u8],
-        before: BeforeRecord,
-        begun: Instant,
-    ) -> Instant {
-        let now = if header.op == RecordOp::Command {
-            if header.flags & flags::KEYLESS != 0
-                && let Some(lastsave_unix_s) = parse_checkpoint_request(body)
-            {
-                self.checkpoint.request(index, lastsave_unix_s);
-            }
-            let answer = self.outcomes.completions.get(before.answers);
-            let request = (header.worker, header.tag);
-            self.slowlog.observe_write(begun, body, request, answer, before.is_repeated)
-        } else {
-            let now = clock::instant();
-            if self.engine.level() < EXECUTE_FIRST {
-                self.effort.note_transaction(now - begun);
-            }
-            now
-        };
-        self.slot_usage.command(header.slot, body.len(), || now - begun);
-        self.slot_usage.reply(header.slot, self.outcomes.buf.len() - before.replied_bytes);
-        now
-    }
-
-    /// What one of the shard's own records means beyond the engine. Returns the digest of an audit.
-    fn after_own_record(
-        &mut self,
-        batch: &BatchHeader,
-        header: &RecordHeader,
-        body: &[u8],
-        is_refused: bool,
-    ) -> Option<[u8; 16]> {
-        self.duties.applied(header);
-        match header.op {
-            RecordOp::Evict => {
-                self.memory.applied();
-                if is_refused {
-                    self.mark.pauses.spare(header.db, header.slot, batch.time_ms);
-                }
-            }
-            RecordOp::Expire | RecordOp::ExpireFields if is_refused => {
-                self.mark.pauses.pause_expiry(batch.time_ms);
-            }
-            RecordOp::Audit if is_refused => self.give_up_audits(),
-            RecordOp::Audit => return self.audit(body).filter(|_| !self.engine.is_stale()),
-            RecordOp::Quarantine => {
-                self.quarantine.add(u64::from_le_bytes(*body.first_chunk()?), batch.time_ms);
-            }
-            _ => {}
-        }
-        None
-    }
-
-    fn count_entry(&mut self, records: u32, entry: &Committed) {
-        let counters = &self.shared.counters;
-        counters.writes.fetch_add(records.into(), Ordering::Relaxed);
-        counters.batches.fetch_add(1, Ordering::Relaxed);
-        counters.log_bytes.fetch_add(entry.data.len() as u64, Ordering::Relaxed);
-        self.checkpoint.count(records.into(), entry.data.len() as u64);
     }
 
     fn answer_outcomes(&mut self) {

@@ -1,7 +1,7 @@
 //! A primary executes a batch before the log has it. Its state is then *ahead* of the log, and whatever tells of that
 //! waits in the [commit queue](crate::links::CommitQueue).
 //!
-//! The consensus loop hands over one batch at a time, with the index that its entry will have, and proposes nothing
+//! The consensus loop dispatches one batch at a time, with the index that its entry will have, and proposes nothing
 //! else until that entry is back. A batch whose entry is committed needs no applying. If another entry is committed in
 //! its place, the state is [repaired](super::repair).
 
@@ -22,15 +22,16 @@ use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-/// One script may add a quarter of the memory that is left to the log, since an entry is held several
-/// times on its way; but always this much.
+/// A script may log a quarter of the free memory, because an entry is held several times on its way. This is the floor
+/// of that limit.
 const EFFECTS_BYTES_MIN: u64 = 8 << 20;
 
-/// After so long a batch's further scripts are sent back. They come again behind other clients' requests, unless their
-/// own clients have left.
+/// Once a batch has run this long, its remaining scripts are answered `Busy`. Proxies resend those whose clients are
+/// still connected, behind other clients' requests.
 const LONG_BATCH: Duration = Duration::from_secs(2);
 
-/// Several fsyncs. A log that hangs must not hold other shards up.
+/// How long an executor keeps other shards from making long replies while its own await their commit. It covers
+/// several fsyncs; a hung log must not delay other shards for longer.
 const LONG_ANSWERS_WAIT_MAX: Duration = Duration::from_millis(100);
 
 /// A batch that is executed and not known to be committed.
@@ -50,7 +51,7 @@ struct Uncommitted {
 pub(super) struct Ahead {
     /// Oldest first. The first follows on [`Executor::applied`].
     batches: VecDeque<Uncommitted>,
-    /// Handed over, and not yet executed.
+    /// Dispatched by the consensus loop, and not yet executed.
     pub(super) next: Option<Requests>,
     /// Something needs a committed state, so the next batch waits until the others are committed.
     pub(super) is_draining: bool,
@@ -65,12 +66,12 @@ impl Ahead {
         self.batches.is_empty()
     }
 
-    /// The commit of this entry is that of all that the state has.
+    /// The newest uncommitted entry. Once it is committed, the whole state is.
     pub(super) fn newest(&self) -> Option<Ticket> {
         self.batches.back().map(|batch| batch.ticket)
     }
 
-    /// Since when the log has committed nothing that it could have.
+    /// When the oldest uncommitted batch was executed.
     pub(super) fn waiting_since(&self) -> Option<Instant> {
         self.batches.front().map(|batch| batch.executed_at)
     }
@@ -90,7 +91,7 @@ impl Executor {
         self.ahead.is_empty() && !is_stale
     }
 
-    /// Executes the batch that waits, unless it has to wait on.
+    /// Executes the dispatched batch, unless a drain or a cross-shard read delays it.
     pub(super) fn execute_next(&mut self) {
         if self.holds.is_active() && self.ahead.next.is_some() {
             return self.holds.defer(clock::instant(), Vec::new());
@@ -173,7 +174,7 @@ impl Executor {
             } else {
                 clock = self.after_request(ticket.index, &request, body, before, clock);
             }
-            // Only now: an audit does its work behind its record.
+            // Not earlier: an audit computes its digest in `after_own_record`, and may crash there.
             self.mark.execute(0);
         }
         let entry = self.engine.end_batch(execution);
@@ -198,7 +199,7 @@ impl Executor {
 
     fn allowance(&self, disk_bytes: u64) -> Allowance {
         let memory = growth_bytes_max().min(self.shared.followers_memory.load(Ordering::Relaxed));
-        // A batch may go half as far again as one script.
+        // A batch can log 1.5 times the limit of one script.
         let bytes = (memory / 4).max(EFFECTS_BYTES_MIN).min(disk_bytes / 3 * 2);
         Allowance {
             grow_to: self.shared.grow_to.load(Ordering::Relaxed),
@@ -229,7 +230,7 @@ impl Executor {
             });
             surges::count(|| self.engine.execute(execution, header, body, &mut self.outcomes));
         };
-        // A thread that only helps may hold the consensus loop, which could then log no quarantine.
+        // Another thread that runs a cheap batch inline may hold the consensus loop, so no quarantine could be logged.
         match self.effort.is_in_turn() {
             true => self.shared.attempt.make(execute),
             false => execute(),
@@ -260,7 +261,7 @@ impl Executor {
         true
     }
 
-    /// The state is another one.
+    /// A checkpoint has replaced the state.
     pub(super) fn forget_batches(&mut self) {
         self.ahead.batches.clear();
     }

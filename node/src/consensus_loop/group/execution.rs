@@ -12,7 +12,6 @@ use crate::lock::lock;
 use crate::messages::{HostEvent, OrderAsker, RepairMessage, Requests, ToExecutor};
 use crate::records::{InternalRecord, answer_chunk, without_commands};
 use bytes::Bytes;
-
 use holdfast_consensus::ProposeError;
 use holdfast_platform::faults::{self, Point};
 use holdfast_proto::frame::{
@@ -40,7 +39,7 @@ const BUSY_AFTER: Duration = Duration::from_secs(5);
 pub(super) struct Executing {
     /// The batch that the executor has, or whose entry the replica could not take yet.
     batch: Option<Batch>,
-    /// The last entry of this term that the executor has made.
+    /// The last entry of this term that the executor has made; 0 before the first.
     last: LogIndex,
     orders: Vec<(Duration, Order, OrderAsker)>,
     /// The script that runs, and since when.
@@ -68,13 +67,13 @@ impl Executing {
 }
 
 impl Group {
-    /// An entry that was made for the log-first format goes into the log as such.
+    /// False while the cluster has an older format version, or an entry made under one still waits to be proposed.
     pub(super) fn executes_first(&self, shell: &Shell) -> bool {
         self.stuck.is_none() && shell.level.max(self.handle.shared.level()) >= EXECUTE_FIRST
     }
 
     /// Gives the executor the next batch, if it is ready for one and the log could take its entry.
-    pub(super) fn hand_over_batch(&mut self, now: Duration, shell: &mut Shell) {
+    pub(super) fn dispatch_batch(&mut self, now: Duration, shell: &mut Shell) {
         self.propose_executed(now, shell);
         if self.executing.has_batch() || !self.may_propose(now) || self.is_stale() {
             return;
@@ -108,7 +107,7 @@ impl Group {
         self.handle.turns.help();
     }
 
-    /// An entry of the log-first format may still make the executor ask for a decision, which needs the next index.
+    /// Applying a slow log-first entry can make the leader propose to defer it, which would take the batch's index.
     fn has_unapplied_entries(&self) -> bool {
         let shared = &self.handle.shared;
         shared.wake_when_applied.store(true, Ordering::SeqCst);
