@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used)] // Helpers of tests are tests.
 
 use crate::clusters::{HOLDFAST, options};
-use holdfast_chaos_tests::harness::{Cluster, ClusterOptions};
+use holdfast_chaos_tests::harness::Cluster;
 use holdfast_cli::client::Connection;
 use holdfast_proto::resp::reply::Value;
 use holdfast_proto::slot::Slot;
@@ -19,13 +19,6 @@ const KEYS: usize = 50;
 
 async fn call(connection: &mut Connection, words: &[&str]) -> Value {
     connection.call(words).await.expect("the connection lives")
-}
-
-/// Only the log-first format has records that nobody has executed, and so backlogs and aborted records.
-async fn start_log_first(folder: &std::path::Path, options: &ClusterOptions) -> Cluster {
-    let environment =
-        [("HOLDFAST_FAULTS", "1"), ("HOLDFAST_BOOT_ID", "0"), ("HOLDFAST_LEVEL", "34")];
-    Cluster::start_in(folder, options, &environment).await.unwrap()
 }
 
 fn make_deadly(cluster: &Cluster, how: &str) {
@@ -44,7 +37,7 @@ async fn ask(cluster: &Cluster, words: &[&str]) -> Value {
         if !outage {
             return answer;
         }
-        // The watchdog and backlogs go by the processor's time, of which a busy machine gives a node a tenth.
+        // The watchdog goes by the processor's time, of which a busy machine gives a node a tenth.
         assert!(begun.elapsed() < 3 * SERVES_WITHIN, "{answer:?}");
     }
 }
@@ -137,46 +130,6 @@ async fn what_never_ends_or_panics_costs_only_the_primary() {
     }
 }
 
-/// Sends a transaction of minutes of writes to each of these lists at once, and finds nothing of them.
-async fn break_off_transactions(cluster: &Cluster, lists: &[&str]) {
-    let mut clients = Vec::new();
-    for list in lists {
-        let mut client = cluster.connect().await.unwrap();
-        let push = [&["RPUSH", list][..], &["x"; 50_000]].concat();
-        for _ in 0..4 {
-            call(&mut client, &push).await;
-        }
-        client.push(&["MULTI"]);
-        client.push(&["RPUSH", list, "torn"]);
-        (0..100_000).for_each(|_| client.push(&["LINSERT", list, "BEFORE", "absent", "y"]));
-        client.flush().await.unwrap();
-        for _ in 0..100_002 {
-            client.reply().await.unwrap();
-        }
-        clients.push(client);
-    }
-    let pids = cluster.pids("node");
-    for client in &mut clients {
-        client.push(&["EXEC"]);
-        client.flush().await.unwrap();
-    }
-    for (client, list) in clients.iter_mut().zip(lists) {
-        // On a busy machine the proxy gives up waiting.
-        assert!(client.reply().await.unwrap().is_error());
-        assert_eq!(ask(cluster, &["LLEN", list]).await, Value::Integer(200_000));
-    }
-    cluster.wait_healthy(SERVES_WITHIN).await.unwrap();
-    assert_eq!(cluster.pids("node"), pids);
-}
-
-#[tokio::test]
-async fn a_transaction_whose_writes_take_too_long_ends_no_process() {
-    let folder = tempfile::tempdir().unwrap();
-    let cluster = start_log_first(folder.path(), &options(2, 3)).await;
-    assert_ne!(shard_of(&cluster, "a").await, shard_of(&cluster, "b").await);
-    break_off_transactions(&cluster, &["a", "b"]).await;
-}
-
 /// Nobody else would notice that its executor never comes to the order to stop.
 #[tokio::test]
 async fn a_replica_that_restarts_within_a_record_that_never_ends_comes_back() {
@@ -193,21 +146,6 @@ async fn a_replica_that_restarts_within_a_record_that_never_ends_comes_back() {
 }
 
 #[tokio::test]
-async fn a_record_that_is_broken_off_ends_no_process_of_one_or_two_copies() {
-    for copies in [1, 2] {
-        let folder = tempfile::tempdir().unwrap();
-        let options = options(2, copies);
-        let cluster = start_log_first(folder.path(), &options).await;
-        fill(&cluster).await;
-        let pids = cluster.pids("node");
-        survive(&cluster, "tear", 1).await;
-        survive(&cluster, "tear", 2).await;
-        cluster.wait_healthy(SERVES_WITHIN).await.unwrap();
-        assert_eq!(cluster.pids("node"), pids, "{copies}");
-    }
-}
-
-#[tokio::test]
 async fn a_single_copy_goes_on_as_well() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start_after_boot(folder.path(), &options(2, 1), "0").await.unwrap();
@@ -215,22 +153,6 @@ async fn a_single_copy_goes_on_as_well() {
     survive(&cluster, "abort", 1).await;
     survive(&cluster, "panic", 2).await;
     assert_eq!(set_aside(&cluster).await.len(), 2);
-}
-
-#[tokio::test]
-async fn no_later_replay_meets_a_record_that_was_set_aside() {
-    let folder = tempfile::tempdir().unwrap();
-    let cluster = start_log_first(folder.path(), &options(1, 3)).await;
-    fill(&cluster).await;
-    let replicas =
-        async || cluster.status().await.unwrap().nodes.into_iter().flat_map(|it| it.replicas);
-    survive(&cluster, "panic", 1).await;
-    let begun = Instant::now();
-    while replicas().await.filter(|it| it.checkpoint_index > KEYS as u64).count() < 3 {
-        assert!(begun.elapsed() < SERVES_WITHIN, "no checkpoint is taken behind it");
-        // Nobody tells of a checkpoint.
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
 }
 
 #[tokio::test]
@@ -291,123 +213,30 @@ async fn survive_many(command: &str) {
     assert!(named.map(|(entry, _)| entry).collect::<BTreeSet<_>>().len() <= 3, "{events:?}");
 }
 
+/// It takes longer than the watchdog allows one command.
 #[tokio::test]
-async fn a_backlog_of_slow_writes_goes_with_its_client_and_is_executed_once_for_who_stays() {
-    const LEFT: usize = 200;
-    const STAYS: i64 = 16;
+async fn a_slow_transaction_is_executed_whole_and_ends_no_process() {
+    const WRITES: i64 = 24;
     let folder = tempfile::tempdir().unwrap();
-    let cluster = start_log_first(folder.path(), &options(1, 3)).await;
-    fill(&cluster).await;
-    make_deadly(&cluster, "slow");
-    let pids = cluster.pids("node");
-    let mut leaves = cluster.connect().await.unwrap();
-    (0..LEFT).for_each(|_| leaves.push(&["RPUSH", "left", "deadly-slow"]));
-    leaves.flush().await.unwrap();
-    // Its writes are to be in the log when it leaves, and no reply tells of that.
-    tokio::time::sleep(Duration::from_millis(300)).await;
-    drop(leaves);
-    let mut stays = cluster.connect().await.unwrap();
-    (0..STAYS).for_each(|_| stays.push(&["RPUSH", "stays", "deadly-slow"]));
-    stays.flush().await.unwrap();
-    for length in 1..=STAYS {
-        assert_eq!(stays.reply().await.unwrap(), Value::Integer(length));
-    }
-    let executed = ask(&cluster, &["LLEN", "left"]).await;
-    assert_matches!(executed, Value::Integer(1..50), "{executed:?}");
-    // Each replica has the same, whichever leads.
-    assert_eq!(cluster.pids("node"), pids);
-    for node in cluster.names("node") {
-        cluster.signal(&node, Signal::STOP).unwrap();
-        assert_eq!(ask(&cluster, &["LLEN", "left"]).await, executed);
-        assert_eq!(ask(&cluster, &["LLEN", "stays"]).await, Value::Integer(STAYS));
-        cluster.signal(&node, Signal::CONT).unwrap();
-    }
-}
-
-/// As the kernel does for memory, or an operator who finds the primary stuck.
-#[tokio::test]
-async fn the_backlog_of_a_primary_that_is_killed_is_put_off_when_it_is_back() {
-    kill_within_a_backlog(false).await;
-}
-
-/// Nobody has a checkpoint, and the primary tries the entry in which it was killed as a suspect.
-#[tokio::test]
-async fn so_is_a_backlog_that_all_replay() {
-    kill_within_a_backlog(true).await;
-}
-
-async fn kill_within_a_backlog(all: bool) {
-    const LEFT: i64 = 600;
-    let folder = tempfile::tempdir().unwrap();
-    let cluster = start_log_first(folder.path(), &options(1, 3)).await;
-    fill(&cluster).await;
-    make_deadly(&cluster, "slow");
-    let primary = cluster.node_name(cluster.primary(1).await.unwrap()).await.unwrap();
-    let mut leaves = cluster.connect().await.unwrap();
-    (0..LEFT).for_each(|_| leaves.push(&["RPUSH", "left", "deadly-slow"]));
-    leaves.flush().await.unwrap();
-    // Its writes are to be in the log when it leaves, and no reply tells of that.
-    tokio::time::sleep(Duration::from_millis(500)).await;
-    drop(leaves);
-    for node in cluster.names("node").iter().filter(|node| all || **node == primary) {
-        cluster.signal(node, Signal::KILL).unwrap();
-    }
-    let executed = ask(&cluster, &["LLEN", "left"]).await;
-    assert_matches!(executed, Value::Integer(0..100), "{executed:?}");
-    cluster.wait_healthy(SERVES_WITHIN).await.unwrap();
-}
-
-/// A client can end primaries itself, so the next one must be able to put off what the last has left.
-#[tokio::test]
-async fn what_is_behind_a_deadly_record_is_put_off_if_it_is_slow() {
-    const LEFT: i64 = 120;
-    let folder = tempfile::tempdir().unwrap();
-    let cluster = start_log_first(folder.path(), &options(1, 3)).await;
-    fill(&cluster).await;
-    ask(&cluster, &["MSET", "a", &"a".repeat(4000), "b", &"b".repeat(4000)]).await;
-    make_deadly(&cluster, "loop");
-    let mut clients = Vec::new();
-    for _ in 0..=LEFT {
-        clients.push(cluster.connect().await.unwrap());
-    }
-    // Not a cheap command, which would hang the thread that fills the log.
-    let sent = clients[0].call(&["SUNIONSTORE", "victim", "deadly-loop"]);
-    assert!(tokio::time::timeout(Duration::from_millis(300), sent).await.is_err());
-    for client in &mut clients[1..] {
-        client.push(&["MULTI"]);
-        client.push(&["RPUSH", "left", "1"]);
-        (0..4).for_each(|_| client.push(&["LCS", "a", "b", "LEN"]));
-        client.push(&["EXEC"]);
-        client.flush().await.unwrap();
-    }
-    // They are to be in the log when their clients leave, and no reply tells of that.
-    tokio::time::sleep(Duration::from_millis(500)).await;
-    drop(clients);
-    let executed = ask(&cluster, &["LLEN", "left"]).await;
-    // None, if they were too late for the log.
-    assert_matches!(executed, Value::Integer(0..LEFT), "{executed:?}");
-    cluster.wait_healthy(SERVES_WITHIN).await.unwrap();
-}
-
-#[tokio::test]
-async fn a_transaction_with_minutes_of_reads_ends_no_process() {
-    const READS: usize = 5000;
-    let folder = tempfile::tempdir().unwrap();
-    let cluster = start_log_first(folder.path(), &options(1, 3)).await;
+    let cluster = Cluster::start(folder.path(), &options(1, 3)).await.unwrap();
     ask(&cluster, &["MSET", "a", &"a".repeat(3000), "b", &"b".repeat(3000)]).await;
-    let mut client = cluster.connect().await.unwrap();
+    let (pids, mut client) = (cluster.pids("node"), cluster.connect().await.unwrap());
+    let begun = Instant::now();
+    call(&mut client, &["LCS", "a", "b", "LEN"]).await;
+    let reads = 1 + 250_000 / begun.elapsed().as_micros();
     call(&mut client, &["MULTI"]).await;
-    for _ in 0..READS {
-        call(&mut client, &["LCS", "a", "b", "LEN"]).await;
+    for _ in 0..WRITES {
+        for _ in 0..reads {
+            call(&mut client, &["LCS", "a", "b", "LEN"]).await;
+        }
+        call(&mut client, &["INCR", "n"]).await;
     }
-    call(&mut client, &["INCR", "n"]).await;
     // On a busy machine the proxy gives up waiting.
     if let Value::Array(replies) = call(&mut client, &["EXEC"]).await {
-        assert!(replies[0] == Value::Integer(0) && replies[READS - 1].is_error());
+        assert!(!replies.iter().any(Value::is_error), "{replies:?}");
     }
-    assert_eq!(ask(&cluster, &["GET", "n"]).await, Value::Bulk("1".into()));
-    cluster.wait_healthy(SERVES_WITHIN).await.unwrap();
-    assert!(set_aside(&cluster).await.is_empty());
+    assert_eq!(ask(&cluster, &["INCRBY", "n", "0"]).await, Value::Integer(WRITES));
+    assert_eq!(cluster.pids("node"), pids);
 }
 
 /// From the start: a replay would meet records that were harmless before.
@@ -550,7 +379,7 @@ async fn a_change_that_ends_sentinels_does_not_get_into_their_log() {
 #[tokio::test]
 async fn an_operator_decides_about_a_record_that_may_have_been_answered() {
     let folder = tempfile::tempdir().unwrap();
-    let cluster = start_log_first(folder.path(), &options(2, 3)).await;
+    let cluster = Cluster::start_after_boot(folder.path(), &options(2, 3), "0").await.unwrap();
     fill(&cluster).await;
     cluster.wait_healthy(Duration::from_secs(60)).await.unwrap();
     let shard = shard_of(&cluster, "{x}victim").await;

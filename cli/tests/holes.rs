@@ -139,12 +139,8 @@ async fn writes_that_swell_end_no_node() {
 
 /// Of one copy, on a node of [`LIMIT_MIB`].
 async fn small_cluster(folder: &Path, shards: u32) -> Cluster {
-    small_cluster_in(folder, shards, &[]).await
-}
-
-async fn small_cluster_in(folder: &Path, shards: u32, more: &[(&str, &str)]) -> Cluster {
     let limit = LIMIT_MIB.to_string();
-    let environment = [&[("HOLDFAST_MEMORY_MB", limit.as_str())], more].concat();
+    let environment = [("HOLDFAST_MEMORY_MB", limit.as_str())];
     Cluster::start_in(folder, &clusters::options(shards, 1), &environment).await.unwrap()
 }
 
@@ -278,8 +274,7 @@ async fn a_checkpoint_follows(cluster: &Cluster, script: &str) {
 /// Each shard gets the scripts, one shard after the other, and then they all replay them.
 async fn replay_on_each_shard(shards: u32, scripts: &[&str]) {
     let folder = tempfile::tempdir().unwrap();
-    // Only the log-first format replays scripts.
-    let cluster = small_cluster_in(folder.path(), shards, &[("HOLDFAST_LEVEL", "34")]).await;
+    let cluster = small_cluster(folder.path(), shards).await;
     let_scripts_hold_much(&cluster).await;
     let mut client = cluster.connect().await.unwrap();
     let shard_of = |key: &String| u32::from(Slot::of_key(key.as_bytes()).get()) * shards / 16384;
@@ -308,12 +303,12 @@ async fn replay_on_each_shard(shards: u32, scripts: &[&str]) {
 }
 
 #[tokio::test]
-async fn shards_replay_large_scripts_one_after_the_other() {
+async fn a_restart_after_large_scripts_on_all_shards_ends_no_node() {
     replay_on_each_shard(6, &[&holding_script(70)]).await;
 }
 
 #[tokio::test]
-async fn and_what_took_them_beyond_their_share() {
+async fn nor_one_after_each_was_beyond_its_share() {
     let take = "redis.call('SET', KEYS[1], 'x') \
         for i = 1, 60 do redis.call('APPEND', KEYS[1], string.rep('x', 1000000)) end";
     let free = "redis.call('DEL', KEYS[1]) redis.call('INCR', KEYS[1])";
@@ -507,12 +502,12 @@ async fn replace_short_values_at_once(cluster: &Cluster) {
     assert_eq!(client.call(&["EVAL", &replace, "1", "{k}"]).await.unwrap(), Value::Null);
 }
 
-async fn until_spilled_and_repacked(cluster: &Cluster, copies: usize) {
+async fn until_repacked(cluster: &Cluster, copies: usize) {
     let deadline = Instant::now() + Duration::from_secs(60);
     loop {
         let events = cluster.access().events_after(0).await.unwrap();
         let count = |kind| events.iter().filter(|event| event.kind == kind).count();
-        if count("spilled") == copies && count("repacked") >= copies {
+        if count("repacked") >= copies {
             return;
         }
         assert!(Instant::now() < deadline, "{events:?}");
@@ -522,7 +517,7 @@ async fn until_spilled_and_repacked(cluster: &Cluster, copies: usize) {
 }
 
 #[tokio::test]
-async fn an_answered_script_whose_holes_do_not_fit_is_replayed_into_a_file() {
+async fn an_answered_script_whose_holes_do_not_fit_is_replayed_and_defragmented() {
     let folder = tempfile::tempdir().unwrap();
     let roomy = Cluster::start(folder.path(), &clusters::options(1, 3)).await.unwrap();
     // One has never applied it, and cannot know whether it was answered.
@@ -536,7 +531,7 @@ async fn an_answered_script_whose_holes_do_not_fit_is_replayed_into_a_file() {
     let small = Cluster::start_in(folder.path(), &options, &[("HOLDFAST_MEMORY_MB", &limit)])
         .await
         .unwrap();
-    until_spilled_and_repacked(&small, 3).await;
+    until_repacked(&small, 3).await;
     let check = format!(
         "assert(redis.call('GETRANGE', '{{k}}long' .. i, {LONG_BYTES} - 1, -1) == '\\0' .. i)"
     );

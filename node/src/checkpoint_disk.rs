@@ -4,7 +4,7 @@ use crate::checkpoint_files::{self, CheckedReader, CheckpointFile, Writer};
 use crate::loads::Loads;
 use crate::lock::lock;
 use crate::mailbox::Mailbox;
-use crate::mark::{Life, Mark};
+use crate::marker::{Life, Marker, Saving};
 use crate::messages::ToExecutor;
 use crate::trial_load::{self, Contents, Verdict};
 use anyhow::Context;
@@ -30,7 +30,7 @@ pub(crate) struct Target {
     /// Is kept at what is still to be written.
     pub(crate) earmark: Arc<Earmark>,
     pub(crate) contents: Contents,
-    pub(crate) mark: Mark,
+    pub(crate) marker: Marker,
 }
 
 /// A part of a checkpoint on its way to the disk.
@@ -106,8 +106,8 @@ pub(crate) trait CheckpointDisk: Send + Sync {
         None
     }
 
-    /// The mark of a replica that goes on after `applied`.
-    fn mark(&self, folder: &Path, raft_id: RaftId, applied: LogIndex) -> Mark;
+    /// The crash marker of a replica that begins to run.
+    fn marker(&self, folder: &Path, raft_id: RaftId) -> Marker;
 }
 
 /// The real one: files, each written by a thread of its own.
@@ -167,14 +167,14 @@ impl CheckpointDisk for Files {
         file.ok().map(|file| file.len())
     }
 
-    fn mark(&self, folder: &Path, raft_id: RaftId, applied: LogIndex) -> Mark {
-        let found = Life::of_this_process().and_then(|life| Ok((Mark::of_folder(folder)?, life)));
-        let (mark, life) = found.unwrap_or_else(|error| {
+    fn marker(&self, folder: &Path, raft_id: RaftId) -> Marker {
+        let found = Life::of_this_process().and_then(|life| Ok((Marker::of_folder(folder)?, life)));
+        let (marker, life) = found.unwrap_or_else(|error| {
             tracing::warn!(%error, "if a record ends this process, the next one will not know which");
-            (Mark::forgetful(), Life::default())
+            (Marker::in_memory(), Life::default())
         });
-        mark.open(raft_id, life, applied);
-        mark
+        marker.open(raft_id, life);
+        marker
     }
 }
 
@@ -199,7 +199,7 @@ fn try_write(target: &Target, slices: &Receiver<Slice>) -> Result<CheckpointFile
     let writer = begin_file(target).map_err(Failure::Disk)?;
     let mut passing = Passing { target, slices, writer, unread: Bytes::new(), end: None };
     let verdict = trial_load::run(&mut passing, target.contents, holdfast_platform::memory::unused);
-    target.mark.try_load(false);
+    target.marker.set_saving(Saving::TrialLoad, false);
     match verdict {
         Verdict::Unloadable(found) if !matches!(passing.end, Some(Err(_))) => {
             return Err(Failure::Unloadable(found.explain(&target.folder)));
@@ -258,11 +258,11 @@ impl Passing<'_> {
 impl Read for Passing<'_> {
     fn read(&mut self, out: &mut [u8]) -> std::io::Result<usize> {
         // A kill that comes while it waits is not the loader's doing.
-        self.target.mark.try_load(false);
+        self.target.marker.set_saving(Saving::TrialLoad, false);
         while self.unread.is_empty() && self.end.is_none() {
             self.write_next();
         }
-        self.target.mark.try_load(true);
+        self.target.marker.set_saving(Saving::TrialLoad, true);
         faults::strike(b"trial-load", || true);
         let len = out.len().min(self.unread.len());
         self.unread.copy_to_slice(&mut out[..len]);

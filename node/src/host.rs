@@ -9,7 +9,7 @@ use crate::executor::Executor;
 use crate::gate::Gate;
 use crate::identity::DataDir;
 use crate::lock::lock;
-use crate::mark::{self};
+use crate::marker::Position;
 use crate::messages::{HostEvent, RestartAsker, ShardHandle, ToConsensus, ToExecutor};
 use crate::old_checkpoints::{self, OldCheckpoints};
 use crate::open::{self, Opened, ReplicaDisk};
@@ -35,6 +35,8 @@ use holdfast_proto::topology::Rank;
 use holdfast_proto::v1;
 use holdfast_proto::v1::order_request::Order;
 use std::collections::BTreeMap;
+use std::io::Write as _;
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -62,6 +64,12 @@ const RETAKE_POLL: Duration = Duration::from_millis(50);
 
 /// After so long the offer of a checkpoint may be stale, and so may its leader.
 const PULL_WAIT_MAX: Duration = Duration::from_secs(10);
+
+/// Records that were not executed are kept in files whose names begin so.
+const RECORD_FILE: &str = "set-aside-";
+const RECORD_FILES_MAX: usize = 16;
+/// Nothing removes these files.
+const RECORD_BYTES_MAX: usize = 4 << 20;
 
 type Loaded = Result<(Opened, ReplicaThread), OpenError>;
 
@@ -258,11 +266,11 @@ impl Host {
                 self.step(hosting::Input::Restart { shard });
             }
             HostEvent::Serving { shard, term } => self.report_primary(shard, term),
-            HostEvent::SetAside { shard, place, text, record } => {
-                let kept = mark::keep_record(&self.disk.folder(shard), place, &record);
+            HostEvent::Quarantined { shard, position, text, record } => {
+                let kept = keep_record(&self.disk.folder(shard), position, &record);
                 let text = format!(
                     "not executed, because it ended the processes that tried to: {text} (entry {}); {kept}",
-                    place.index.0
+                    position.index.0
                 );
                 tracing::error!(%shard, text);
                 self.report(shard, "record-set-aside", text);
@@ -520,6 +528,35 @@ impl Host {
             };
             node.consensus.send(input);
         });
+    }
+}
+
+/// Keeps the bytes of a record that was not executed, for whoever looks for the bug; says where.
+fn keep_record(folder: &Path, position: Position, record: &[u8]) -> String {
+    let kept = || {
+        let others = std::fs::read_dir(folder)?.filter_map(Result::ok);
+        let is_one = |entry: &std::fs::DirEntry| {
+            entry.file_name().to_string_lossy().starts_with(RECORD_FILE)
+        };
+        if others.filter(is_one).count() >= RECORD_FILES_MAX {
+            return Ok(None);
+        }
+        let path = folder.join(format!("{RECORD_FILE}{}-{}", position.index.0, position.record));
+        let mut options = std::fs::OpenOptions::new();
+        // Users' data: for this user's eyes.
+        let mut file = options.write(true).create(true).truncate(true).mode(0o600).open(&path)?;
+        file.write_all(&record[..record.len().min(RECORD_BYTES_MAX)]).map(|()| Some(path))
+    };
+    match kept() {
+        Ok(Some(path)) if record.len() > RECORD_BYTES_MAX => {
+            format!("its beginning is kept in {}", path.display())
+        }
+        Ok(Some(path)) => format!("it is kept in {}", path.display()),
+        Ok(None) => format!("{RECORD_FILES_MAX} others are kept already"),
+        Err(error) => {
+            let error: std::io::Error = error;
+            format!("it could not be kept: {error}")
+        }
     }
 }
 

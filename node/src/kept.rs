@@ -6,14 +6,8 @@
 //! So is any former copy while most of the shard's voters are away, which may never return, and one from before its shard was
 //! restored.
 
-mod progress;
-
-pub(crate) use progress::Progress;
-
 use crate::checkpoint_files::{self, Writer};
 use crate::long_replay::LongReplay;
-use crate::mark::Place;
-use crate::watchdog::allowed_in_replay;
 use holdfast_consensus::log::{has_data, visit_after_checkpoint};
 use holdfast_consensus::{LogReader, StoredState};
 use holdfast_engine::Engine;
@@ -44,11 +38,9 @@ impl Kept {
         log: &dyn LogReader,
         engine: Engine,
         may_be_last: bool,
-        progress: &Progress,
     ) -> anyhow::Result<Option<Self>> {
         let mut replay = Replay::new(engine);
         replay.alone = true;
-        progress.left_out().for_each(|place| replay.leave_out(place.index, place.record));
         visit_after_checkpoint(log, shard, stored, |entry| {
             if has_data(entry) && sets_aside(&entry.data) {
                 replay.look_ahead(&entry.data);
@@ -58,15 +50,8 @@ impl Kept {
         let mut long = LongReplay::new(all, shard);
         visit_after_checkpoint(log, shard, stored, |entry| {
             if has_data(entry) {
-                let (index, bytes) = (LogIndex(entry.index), replay.engine().memory_used() as u64);
-                let allowed = allowed_in_replay(bytes, entry.data.len() as u64);
                 long.step(&mut replay, |replay| {
-                    let applied = replay.apply(entry.index, &entry.data, |_, record| {
-                        progress.enter(Place { index, record: record.number }, allowed);
-                        false
-                    });
-                    progress.leave();
-                    applied
+                    replay.apply(entry.index, &entry.data, |_, _| false)
                 })?;
             }
             anyhow::Ok(())

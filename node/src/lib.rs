@@ -20,7 +20,7 @@
 //!
 //! In reading order: [`config`] and `identity`; `link_server` and `links` (the proxies' side);
 //! `consensus_loop` (all replicas), `log_writer`; `executor` (engine, reads, duties, checkpoints);
-//! `mark`, `page`, `watchdog` and `attempt` (what a process was doing when it ended);
+//! `marker`, `page`, `watchdog` and `attempt` (what a process was doing when it ended);
 //! `core/hosting`, `host`, `open` and `pull` (replicas come and go); `backups`, `archive`, `drill` and `restore`; `heartbeat`, `control`,
 //! `metrics`; `node`
 //! puts it together. `messages`, `records`, `mailbox`, `shared` and `shard_shared` are what the threads have in common.
@@ -35,7 +35,6 @@ mod age;
 mod allocator;
 mod archive;
 mod attempt;
-mod backlog;
 mod backups;
 mod checkpoint_disk;
 mod checkpoint_files;
@@ -63,7 +62,7 @@ mod lock;
 mod long_replay;
 mod loops;
 mod mailbox;
-mod mark;
+mod marker;
 mod messages;
 mod metrics;
 mod move_orders;
@@ -71,7 +70,6 @@ mod node;
 mod old_checkpoints;
 mod open;
 mod page;
-mod pauses;
 mod pull;
 mod readiness;
 mod records;

@@ -16,7 +16,6 @@ use crate::script_kill;
 use crate::shared::NodeShared;
 use anyhow::Context;
 use bytes::{Bytes, BytesMut};
-use holdfast_engine::{may_run_script, weight};
 use holdfast_platform::clock;
 use holdfast_platform::config_file::same_secret;
 use holdfast_platform::door::{Stranger, Strangers, internal_strangers_max};
@@ -25,8 +24,8 @@ use holdfast_platform::mtls::{ReadHalf, Role, Stream, WriteHalf};
 use holdfast_platform::socket::{Acceptor, Socket};
 use holdfast_platform::tcp::{Patience, make_room};
 use holdfast_proto::frame::{
-    AnswerStatus, FrameError, LINK_VERSION, LINK_VERSION_MIN, RECORD_FLAGS_AT, RECORD_HEADER_LEN,
-    ReadOp, RecordHeader, RequestRef, Response, flags, whole_frames_len,
+    AnswerStatus, FrameError, LINK_VERSION, LINK_VERSION_MIN, RECORD_HEADER_LEN, ReadOp,
+    RecordHeader, RequestRef, Response, whole_frames_len,
 };
 use holdfast_proto::ids::{NodeId, ShardId, Term, WorkerId};
 use holdfast_proto::topology::Founding;
@@ -457,21 +456,12 @@ impl<'a> Reader<'a> {
             self.refuse(RecordHeader::decode(record)?.tag);
             return Ok(());
         };
-        if stage.handle.shared.long_script.load(Ordering::Relaxed) {
-            let header = RecordHeader::decode(record)?;
-            if may_run_script(header.op, &record[RECORD_HEADER_LEN..]) {
-                self.refusals.refresh(&self.node.links);
-                self.refusals.answer(self.worker, header.tag, AnswerStatus::Busy, &[]);
-                return Ok(());
-            }
-        }
         let mut refusal = BytesMut::new();
         // Few records weigh over four times their length.
         if record.len() >= LONG_WRITE_BYTES / 4
             && stage.handle.shared.is_leader()
             && let header = RecordHeader::decode(record)?
-            && let bytes @ LONG_WRITE_BYTES.. =
-                RECORD_HEADER_LEN + weight(header.op, &record[RECORD_HEADER_LEN..])
+            && let bytes @ LONG_WRITE_BYTES.. = weight(record)
         {
             let at_followers = stage.handle.shared.followers_memory.load(Ordering::Relaxed);
             match admit_long_write((header.worker, header.slot, header.seq), bytes, at_followers) {
@@ -482,17 +472,11 @@ impl<'a> Reader<'a> {
                     return Ok(());
                 }
                 Admission::Never => {
-                    let header = RecordHeader { flags: header.flags & !flags::LONG, ..header };
                     put_refusal(&header, TOO_LONG_FOR_MEMORY, &mut refusal);
                 }
             }
         }
         let record = if refusal.is_empty() { record } else { &refusal[..] };
-        if record.get(RECORD_FLAGS_AT).is_some_and(|flags| flags & flags::LONG != 0) {
-            let record = Bytes::copy_from_slice(record);
-            stage.handle.executor.send(ToExecutor::LongScript(record));
-            return Ok(());
-        }
         let full = stage.writes.len() + record.len() > CHUNK_BYTES_MAX;
         if stage.write_count > 0 && (full || stage.write_count == CHUNK_RECORDS_MAX) {
             consensus.send(ToConsensus::Writes(stage.take_writes()));
@@ -565,6 +549,14 @@ impl Stage {
         self.handle.shared.queued_bytes.fetch_add(data.len(), Ordering::Relaxed);
         WriteChunk { shard: self.handle.shared.shard, data, count }
     }
+}
+
+/// The memory that one copy of a record takes while it is executed: a command's arguments each have a place in a list.
+fn weight(record: &[u8]) -> usize {
+    let digits = record[RECORD_HEADER_LEN..].strip_prefix(b"*").unwrap_or_default().iter();
+    let digits = digits.take(9).take_while(|byte| byte.is_ascii_digit());
+    let arguments = digits.fold(0, |count, digit| count * 10 + usize::from(digit - b'0'));
+    record.len() + arguments * size_of::<&[u8]>()
 }
 
 fn stage_of(stages: &mut [Stage], shard: ShardId) -> Option<&mut Stage> {

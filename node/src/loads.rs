@@ -4,7 +4,7 @@
 //! it. Another replica may have a better one, so the first remedy is to be replaced. But the next replica may be given
 //! the same data; so the count outlives it, and each further try has to wait for longer.
 
-use crate::mark::Life;
+use crate::marker::Life;
 use crate::page::Page;
 use holdfast_proto::ids::RaftId;
 use std::io;

@@ -1,8 +1,8 @@
 //! A log that is applied outside of an executor: the archive of a lost copy, or the log of a former one.
 //!
-//! The replica that wrote it has been repacked on the way, and may have spilled. Without the same, a node of its size would be killed at each try.
+//! The replica that wrote it has been repacked on the way. Without the same, a node of its size would be killed at each try.
 
-use crate::allocator::{self, spill};
+use crate::allocator;
 use crate::checkpoint_disk::Scratch;
 use crate::checkpoint_files::Writer;
 use crate::executor::Packing;
@@ -38,12 +38,10 @@ impl<'a> LongReplay<'a> {
             return Ok(apply(replay).map(drop)?);
         };
         let packing = self.packing.get_or_insert_with(|| Packing::of(replay.engine()));
-        spill::begin_entry();
-        spill::allow(true, || apply(replay))?;
+        apply(replay)?;
         let engine = replay.engine();
         packing.look((engine.growth(), engine.memory_used() as u64), limit);
-        let has_spilled = spill::end_entry() && spill::notable_bytes().is_some();
-        let is_due = has_spilled || (allocator::waste().is_some() && packing.has_changed(engine));
+        let is_due = allocator::waste().is_some() && packing.has_changed(engine);
         if is_due && Packing::has_room(engine, limit) {
             self.repack(replay).context(NotRepacked)?;
             self.packing = None;

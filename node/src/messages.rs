@@ -4,7 +4,7 @@ use crate::checkpoint_files::CheckpointFile;
 use crate::core::hosting;
 use crate::links::Ticket;
 use crate::mailbox::Mailbox;
-use crate::mark::Place;
+use crate::marker::Position;
 use crate::records::{InternalRecord, WriteChunk};
 use crate::shard_shared::ShardShared;
 use crate::turns::Turns;
@@ -110,7 +110,6 @@ pub(crate) struct GroupParts {
     pub(crate) persistence: v1::PersistenceMode,
     /// The shard's last one.
     pub(crate) recovery: v1::ShardRecovery,
-    pub(crate) trail: crate::consensus_loop::Trail,
     pub(crate) arrears: crate::consensus_loop::Arrears,
 }
 
@@ -134,8 +133,6 @@ pub(crate) enum ToExecutor {
     /// From that replica.
     Repair(RaftId, RepairMessage),
     Reads(ReadBatch),
-    /// A record with [`holdfast_proto::frame::flags::LONG`].
-    LongScript(Bytes),
     /// An order of the sentinels.
     MoveSlots(Box<v1::MoveStep>, OrderAsker),
     /// Reads parked under this token may be served once `index` is applied.
@@ -219,7 +216,7 @@ pub(crate) enum HostEvent {
     /// The log records this checkpoint: older files may go.
     CheckpointRecorded { shard: ShardId, index: LogIndex },
     /// A record was answered with an error instead of being executed.
-    SetAside { shard: ShardId, place: Place, text: String, record: Bytes },
+    Quarantined { shard: ShardId, position: Position, text: String, record: Bytes },
     /// For the cluster's event history.
     Report { shard: ShardId, kind: &'static str, text: String },
 }

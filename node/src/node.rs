@@ -18,7 +18,7 @@ use crate::messages::{ShardHandle, ToConsensus, ToExecutor};
 use crate::old_checkpoints::OldCheckpoints;
 use crate::open::DataDisk;
 use crate::shared::{NodeShared, Registry, Stop, StopReason};
-use crate::{hearsay, heartbeat, link_server, mark, metrics, topology_cache, watchdog};
+use crate::{hearsay, heartbeat, link_server, marker, metrics, topology_cache, watchdog};
 use anyhow::Context;
 use bytes::Bytes;
 use holdfast_consensus::log::side_record::{SideRecord, boot_id};
@@ -169,7 +169,6 @@ impl Node {
         room::remove_leftovers(&config.data_dir).context("remove what was not finished")?;
         let room = Room::of_folder(&config.data_dir, RESERVE_BYTES)
             .context("check the free disk space")?;
-        crate::allocator::spill::place_in(&config.data_dir);
         let identity = data.identity(&config.cluster_id.0)?;
         data.check_log(&identity.instance)?;
         let instance = identity.instance.clone();
@@ -183,7 +182,7 @@ impl Node {
             .context("read the age of the data directory")?;
         room.find_log(&data.raft_dir());
         let remounted = holdfast_platform::mounts::has_changed(&data.raft_dir(), &boot_id()?);
-        mark::judge_folders(data.shard_dirs(), remounted);
+        marker::judge_folders(data.shard_dirs(), remounted);
         let stop = Stop::new();
         let clock = ClusterClock::default();
         let joining = Joining {
@@ -212,7 +211,7 @@ impl Node {
             mtls,
             node: cluster.node,
             incarnation: start.number,
-            level: highest_level(),
+            level: holdfast_engine::LEVEL,
             effects_bytes_max: 256 << 20,
             memory_bytes,
             folder_age: Mutex::default(),
@@ -224,7 +223,7 @@ impl Node {
             shards: Registry::default(),
             log: log.handle(),
             checkpoints: Box::new(crate::checkpoint_disk::Files),
-            trial: crate::lock::OneAtATime::default(),
+            suspect: Mutex::default(),
             persistence: AtomicI32::new(mode.into()),
             limits: Mutex::default(),
             room,
@@ -321,7 +320,7 @@ impl Node {
         // Nobody writes any more.
         log.close();
         if asked {
-            mark::forgive_folders(data.shard_dirs());
+            marker::forgive_folders(data.shard_dirs());
         }
         last(control, data);
         match shared.stop.reason() {
@@ -381,7 +380,7 @@ impl Joining<'_> {
             id: identity.node_id,
             instance: identity.instance.clone(),
             incarnation: age.start.number,
-            level: highest_level().into(),
+            level: holdfast_engine::LEVEL.into(),
             ..bound.info(config)?
         };
         let reply = match known.filter(|_| identity.node_id != 0) {
@@ -806,11 +805,6 @@ pub(crate) fn stored_replicas(
         stored.extend(store.load(shard)?.map(|state| (shard, state.raft_id)));
     }
     Ok(stored)
-}
-
-/// The highest format version that this node applies.
-fn highest_level() -> u16 {
-    holdfast_platform::faults::level_max().unwrap_or(holdfast_engine::LEVEL)
 }
 
 #[cfg(test)]

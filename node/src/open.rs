@@ -5,7 +5,7 @@ mod keeping;
 use crate::backups::Backups;
 use crate::checkpoint_disk::load_checkpoint;
 use crate::checkpoint_files::{self};
-use crate::consensus_loop::{Arrears, Trail};
+use crate::consensus_loop::Arrears;
 use crate::consensus_loop::{TICK, recovery_of};
 use crate::core::hosting::{OpenError, Opening};
 use crate::damaged_log::{self, LogVisitor};
@@ -16,7 +16,7 @@ use crate::kept::Kept;
 use crate::loads::{Advice, Loads, RESTORING};
 use crate::lock::lock;
 use crate::mailbox::Mailbox;
-use crate::mark::{Life, Mark};
+use crate::marker::Life;
 use crate::messages::{GroupParts, HostEvent, ShardHandle, ToConsensus};
 use crate::restore::{self, NoMemory, Restored};
 use crate::salvage;
@@ -108,9 +108,6 @@ pub(crate) trait ReplicaDisk: Send + Sync {
     ) -> std::io::Result<Option<(LogIndex, CheckpointSummary)>> {
         Ok(None)
     }
-
-    /// See [`Mark::pass_on`].
-    fn pass_mark_on(&self, _shard: ShardId, _former: RaftId, _raft_id: RaftId) {}
 
     /// Whether this node has a store of backups.
     fn has_store(&self) -> bool {
@@ -269,13 +266,6 @@ impl ReplicaDisk for DataDisk {
         checkpoint_files::newest_whole(&self.folder(shard), least)
     }
 
-    fn pass_mark_on(&self, shard: ShardId, former: RaftId, raft_id: RaftId) {
-        // Without it the replica knows nothing, which is safe.
-        if let Ok(mark) = Mark::of_folder(&self.folder(shard)) {
-            mark.pass_on(former, raft_id);
-        }
-    }
-
     fn has_store(&self) -> bool {
         self.backups.config().is_ok()
     }
@@ -417,15 +407,11 @@ pub(crate) fn open(
     config.limit_queues(queue_bytes);
     config.read_budget = node.read_budget.clone();
     tune(&mut config);
-    let log_end = found.stored.as_ref().map_or(LogIndex(0), |stored| stored.last.0);
     let (stored, reader) = (found.stored, found.reader);
     let long = stored
         .as_ref()
         .and_then(|stored| LongEntries::covered(&*reader, shard, stored, node.memory_bytes));
-    let (trail, replica) = aside(disk, move || {
-        let trail = stored.as_ref().map(|stored| Trail::resume(&*reader, shard, stored));
-        (trail.unwrap_or_default(), Replica::new(config, stored, reader))
-    });
+    let replica = aside(disk, move || Replica::new(config, stored, reader));
     let replica = replica.map_err(|error| match error {
         holdfast_consensus::OpenError::Amnesia(reason) => OpenError::Amnesia(reason),
         other => anyhow::Error::new(other).context(format!("{shard}: start the replica")).into(),
@@ -447,7 +433,6 @@ pub(crate) fn open(
         inbox: handle.executor.clone(),
         engine: found.engine,
         applied: found.applied,
-        log_end,
         folder: disk.folder(shard),
         spec: Arc::clone(&what.spec),
     });
@@ -459,7 +444,6 @@ pub(crate) fn open(
         seed,
         persistence,
         recovery,
-        trail,
         arrears: Arrears::new(queue_bytes, &node.arrears_bytes, node.memory_bytes),
     };
     Ok(Opened { handle, executor, parts })
@@ -539,7 +523,6 @@ fn find(
         && (!is_surely_only_voter(&*reader, shard, former))
     {
         tracing::info!(%shard, former = %former.raft_id, now = %raft_id, "the replica learns again, from its own log on");
-        disk.pass_mark_on(shard, former.raft_id, raft_id);
         disk.write_log(former.continued(shard, raft_id))?;
         (stored, reader) = disk.load_log(shard)?;
     }

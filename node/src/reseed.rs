@@ -27,7 +27,7 @@ pub(crate) async fn save_source(topology: &v1::Topology, handle: &ShardHandle) {
     let shard = topology.shards.iter().find(|shard| shard.id() == shared.shard);
     let origin = shard.and_then(v1::ShardInfo::unread_source).and_then(|source| source.origin);
     if origin.is_none_or(|origin| origin.raft_id != shared.raft_id.0)
-        || shared.standstill().is_some()
+        || shared.stall().is_some()
         // As after a restart without a majority, where the state has just been read from the disk.
         || shared.defers_checkpoints.load(Ordering::Relaxed)
     {

@@ -32,24 +32,16 @@ fn answer_kill(shard: &ShardShared, body: &[u8]) -> Option<(AnswerStatus, &'stat
     if !kills || !subcommand.eq_ignore_ascii_case(b"KILL") {
         return None;
     }
-    let killed = match shard.script_on_trial.kill(function) {
-        Kill::Idle => shard.script.kill(function),
-        killed => killed,
-    };
-    let reply: &[u8] = match killed {
+
+    let reply: &[u8] = match shard.script.kill(function) {
         Kill::Done => b"+OK\r\n",
-        Kill::Soon => return Some((AnswerStatus::Busy, b"")),
-        Kill::Logged => {
-            b"-UNKILLABLE Sorry the script writes, or is known to end, and runs on all replicas. It is stopped when \
-              it has used up its instructions.\r\n"
-        }
         Kill::Other if function => {
             b"-BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE.\r\n"
         }
         Kill::Other => {
             b"-BUSY Redis is busy running a script. You can only call FUNCTION KILL or SHUTDOWN NOSAVE.\r\n"
         }
-        Kill::Idle => b"-NOTBUSY No scripts in execution right now.\r\n",
+        _ => b"-NOTBUSY No scripts in execution right now.\r\n",
     };
     Some((AnswerStatus::Reply, reply))
 }

@@ -2,18 +2,17 @@
 
 use crate::archive::PieceSize;
 use crate::attempt::Attempt;
-use crate::backlog::Backlog;
 use crate::links::CommitQueue;
 use crate::lock::lock;
-use crate::mark::{Mark, Place, UNKNOWN};
+use crate::marker::{Marker, Position};
 use bytes::Bytes;
 use holdfast_consensus::{LogReader, StoredState};
-use holdfast_engine::{BusyScript, Engine, EngineConfig, Overdue};
+use holdfast_engine::{BusyScript, Engine, EngineConfig};
 use holdfast_proto::ids::{LogIndex, NodeId, RaftId, ShardId, Term, WorkerId};
 use holdfast_proto::v1;
 use std::collections::BTreeSet;
 use std::sync::atomic::{
-    AtomicBool, AtomicI64, AtomicU16, AtomicU32, AtomicU64, AtomicUsize, Ordering, fence,
+    AtomicBool, AtomicI64, AtomicU16, AtomicU32, AtomicU64, AtomicUsize, Ordering,
 };
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
@@ -71,10 +70,7 @@ pub(crate) struct ShardShared {
     lease_until_us: AtomicU64,
     /// By the executor.
     applied_index: AtomicU64,
-    /// By the executor: the last entry that it has begun to apply, in any life of this replica.
-    reached: AtomicU64,
-    standstill: Mutex<Option<Standstill>>,
-    pub(crate) backlog: Backlog,
+    stall: Mutex<Option<Stall>>,
     pub(crate) attempt: Arc<Attempt>,
     pub(crate) commit_queue: Arc<CommitQueue>,
     /// By the executor: see [`Engine::is_stale`].
@@ -85,15 +81,13 @@ pub(crate) struct ShardShared {
     /// By the executor: `script-time-max`.
     pub(crate) script_time_max_ms: AtomicU64,
     /// By the executor.
-    pub(crate) mark: OnceLock<Mark>,
+    pub(crate) marker: OnceLock<Marker>,
     /// How the kernel calls the thread that it runs on now.
     pub(crate) thread: AtomicU32,
     /// By the executor: it loads a checkpoint, which takes as long as it takes.
     pub(crate) loads: AtomicBool,
     /// By the executor: it waits for those of other shards.
     pub(crate) awaits_turn: AtomicBool,
-    /// By the executor: those wait for it, also between its entries.
-    pub(crate) has_turn: AtomicBool,
     /// By the consensus thread of a follower: so does another one, says the primary.
     pub(crate) another_loads: AtomicBool,
     /// By the consensus thread of a primary: the least memory that its data leave to a follower's node.
@@ -120,7 +114,7 @@ pub(crate) struct ShardShared {
     pub(crate) libraries_checksum: AtomicU64,
     pub(crate) code_bytes: AtomicU64,
     pub(crate) last_worker: AtomicU64,
-    /// Of [`crate::pauses`], as of when it last served.
+    /// After a poison record of its own, as of when it last served.
     pub(crate) expiry_paused: AtomicBool,
     pub(crate) eviction_paused: AtomicBool,
     pub(crate) used_memory: AtomicU64,
@@ -170,20 +164,12 @@ pub(crate) struct ShardShared {
     out_of_room: AtomicBool,
     /// The script that the executor runs, which may be ended from outside.
     pub(crate) script: Arc<BusyScript>,
-    /// The same for the one that it tries beside its other work.
-    pub(crate) script_on_trial: Arc<BusyScript>,
-    /// By the watchdog: the executor's transaction takes too long.
-    pub(crate) overdue: Arc<Overdue>,
     /// The host has closed it: nothing here changes for long any more.
     pub(crate) closed: AtomicBool,
     /// By the consensus thread: the log entry that only an operator can decide about; 0: none.
     pub(crate) undecided: AtomicU64,
-    /// By the executor: the term of the entry that it applies.
-    pub(crate) applied_term: AtomicU64,
     /// How often the watchdog has looked since the consensus loop last published a status.
     looks_at_status: AtomicU64,
-    /// By the consensus thread: that script has run for a tick at least.
-    pub(crate) long_script: AtomicBool,
     status: Mutex<v1::ReplicaStatus>,
     /// The last audit.
     audit: Mutex<(LogIndex, [u8; 16])>,
@@ -192,16 +178,13 @@ pub(crate) struct ShardShared {
     lacks_replicas: AtomicBool,
 }
 
-/// An executor that does not go on before it is decided about a record.
+/// Why a replica applies nothing more (`executor/poison.rs`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Standstill {
-    pub(crate) place: Place,
-    /// The last committed entry that it has looked at: no decision is among them.
-    pub(crate) seen: LogIndex,
-    /// Its state is wrong: whatever is decided, only another replica can go on.
-    pub(crate) lost: bool,
-    /// What it fears is not the shard's own.
-    pub(crate) of_clients: bool,
+pub(crate) struct Stall {
+    /// Of the poison record.
+    pub(crate) position: Position,
+    /// Its checkpoint has a record that the log skips, so only a rebuild helps.
+    pub(crate) has_diverged: bool,
 }
 
 /// What a primary knows of another replica.
@@ -251,19 +234,16 @@ impl ShardShared {
             leader_node: AtomicU64::new(0),
             lease_until_us: AtomicU64::new(0),
             applied_index: AtomicU64::new(0),
-            reached: AtomicU64::new(UNKNOWN),
-            standstill: Mutex::default(),
-            backlog: Backlog::default(),
+            stall: Mutex::default(),
             attempt: Arc::default(),
             commit_queue: Arc::default(),
             is_stale: AtomicBool::new(false),
             parked_reads: Mutex::default(),
             script_time_max_ms: AtomicU64::new(0),
-            mark: OnceLock::new(),
+            marker: OnceLock::new(),
             thread: AtomicU32::new(0),
             loads: AtomicBool::new(false),
             awaits_turn: AtomicBool::new(false),
-            has_turn: AtomicBool::new(false),
             another_loads: AtomicBool::new(false),
             followers_memory: AtomicU64::new(u64::MAX),
             load_hangs: AtomicBool::new(false),
@@ -307,13 +287,9 @@ impl ShardShared {
             known_code: Mutex::default(),
             out_of_room: AtomicBool::new(false),
             script: Arc::default(),
-            overdue: Arc::default(),
             closed: AtomicBool::new(false),
-            script_on_trial: Arc::default(),
             undecided: AtomicU64::new(0),
-            applied_term: AtomicU64::new(0),
             looks_at_status: AtomicU64::new(0),
-            long_script: AtomicBool::new(false),
             status: Mutex::new(v1::ReplicaStatus::default()),
             audit: Mutex::default(),
             followers: Mutex::default(),
@@ -321,53 +297,12 @@ impl ShardShared {
         }
     }
 
-    /// The executor begins with an entry. Returns the last one that it had begun before.
-    pub(crate) fn begin_entry(&self, index: LogIndex) -> LogIndex {
-        let before = self.reached.load(Ordering::Relaxed);
-        if before < index.0 {
-            self.reached.store(index.0, Ordering::Relaxed);
-        }
-        LogIndex(before)
+    pub(crate) fn publish_stall(&self, stall: Option<Stall>) {
+        *lock(&self.stall) = stall;
     }
 
-    /// Whether the answers to the entry just applied may leave. A leader that does not serve yet may still
-    /// come to an entry which says that a record is not to be executed. (Who wrote it was told by
-    /// [`ShardShared::reached`] that this replica had not begun with that record, and leads no more: of two
-    /// threads that each write and then read what the other writes, one sees it.)
-    pub(crate) fn may_answer(&self) -> bool {
-        fence(Ordering::SeqCst);
-        self.is_serving()
-    }
-
-    /// The last entry that was ever begun here.
-    pub(crate) fn reached(&self) -> LogIndex {
-        fence(Ordering::SeqCst);
-        LogIndex(self.reached.load(Ordering::Relaxed))
-    }
-
-    /// As the last process left it, or [`UNKNOWN`].
-    pub(crate) fn publish_reached(&self, reached: u64) {
-        self.reached.store(reached, Ordering::Relaxed);
-    }
-
-    /// If it is not known what the last process had begun: it can be no more than the log holds. The next process
-    /// knows that then; the log may be longer when it begins.
-    pub(crate) fn assume_reached(&self, last: LogIndex) {
-        let unknown = self.reached.load(Ordering::Relaxed) == UNKNOWN;
-        if unknown {
-            self.reached.store(last.0, Ordering::Relaxed);
-            if let Some(mark) = self.mark.get() {
-                mark.reach(last);
-            }
-        }
-    }
-
-    pub(crate) fn publish_standstill(&self, standstill: Option<Standstill>) {
-        *lock(&self.standstill) = standstill;
-    }
-
-    pub(crate) fn standstill(&self) -> Option<Standstill> {
-        *lock(&self.standstill)
+    pub(crate) fn stall(&self) -> Option<Stall> {
+        *lock(&self.stall)
     }
 
     pub(crate) fn set_out_of_memory(&self, out: bool) {
@@ -505,7 +440,7 @@ impl ShardShared {
         status.shard = self.shard.0;
         status.raft_id = self.raft_id.0;
         status.applied_index = self.applied_index().0;
-        status.stands_still = self.standstill().is_some();
+        status.stands_still = self.stall().is_some();
         status.undecided_index = self.undecided.load(Ordering::Relaxed);
         status.checkpoint_index = self.checkpoint_index.load(Ordering::Relaxed);
         status.fails_checkpoints = self.fails_checkpoints.load(Ordering::Relaxed);
@@ -600,22 +535,6 @@ impl ShardShared {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::mark::Life;
-
-    /// A replica that dies before it has applied anything: its log grows in its next life before it comes to that.
-    #[test]
-    fn what_a_process_had_begun_at_most_is_known_to_the_next() {
-        let folder = tempfile::tempdir().unwrap();
-        for log_end in [1, 4] {
-            let mark = Mark::of_folder(folder.path()).unwrap();
-            mark.open(RaftId(5), Life { boot: 7, build: 5 }, LogIndex(0));
-            let shared = ShardShared::new(ShardId(1), RaftId(5), 0);
-            shared.publish_reached(mark.reached());
-            shared.mark.get_or_init(|| mark);
-            shared.assume_reached(LogIndex(log_end));
-            assert_eq!(shared.reached(), LogIndex(1));
-        }
-    }
 
     #[test]
     fn the_log_is_kept_for_an_archive_whose_end_is_not_known_any_more() {

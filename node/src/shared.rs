@@ -46,7 +46,7 @@ pub(crate) struct NodeShared {
     pub(crate) log: LogWriterHandle,
     pub(crate) checkpoints: Box<dyn CheckpointDisk>,
     /// Held while an entry is applied that may have ended the last process: one at a time.
-    pub(crate) trial: crate::lock::OneAtATime,
+    pub(crate) suspect: Mutex<()>,
     /// The persistence mode that the log writer was last told.
     pub(crate) persistence: AtomicI32,
     /// What the host has proposed last; executors hear of it later. Held while limits are proposed, so that older ones

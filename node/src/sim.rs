@@ -21,7 +21,7 @@ use crate::link_server::{Reader, take_hello, welcome};
 use crate::links::{Link, LinkTable};
 use crate::lock::lock;
 use crate::loops::Loops;
-use crate::mark::{self, Mark};
+use crate::marker::{self, Marker};
 use crate::messages::{HostEvent, ToConsensus, ToExecutor};
 use crate::node::stored_replicas;
 use crate::open::{self, Opened, ReplicaDisk};
@@ -34,7 +34,7 @@ use holdfast_consensus::log::memory::MemoryStore;
 use holdfast_consensus::log::side_record::Decision;
 use holdfast_consensus::log::writer::{LogQueue, SharedSideRecord};
 use holdfast_consensus::{
-    Committed, LogReader, LogStore, LogWrite, Replica, ReplicaConfig, Role, StoredState,
+    Committed, LogReader, LogStore, LogWrite, ReplicaConfig, Role, StoredState,
 };
 use holdfast_engine::{CheckpointSummary, Engine, EngineConfig};
 use holdfast_platform::clock;
@@ -43,7 +43,7 @@ use holdfast_proto::frame::whole_frames_len;
 use holdfast_proto::ids::{LogIndex, NodeId, RaftId, ShardId, Term, WorkerId};
 use holdfast_proto::v1;
 use holdfast_proto::v1::order_request::Order;
-use hosted::{Hosted, SLOW_LOOK, Slow};
+use hosted::{Hosted, PAUSE_POLL, Pause};
 use std::collections::{BTreeMap, VecDeque};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
@@ -54,9 +54,8 @@ use tokio::sync::{mpsc, oneshot};
 pub use crate::reseed::AWAITS_SOURCE;
 pub use checkpoints::SimCheckpoints;
 pub(crate) use executors::Executors;
-pub use holdfast_engine::{LEVEL, LOG_FIRST};
+pub use holdfast_engine::LEVEL;
 pub use holdfast_platform::room::Room;
-pub use hosted::LEFT_TO_SUCCESSOR;
 
 /// Sets the clocks that every node sees until the next call: monotonic, wall in microseconds.
 pub fn set_clock(monotonic: Duration, wall_us: u64) {
@@ -127,14 +126,6 @@ impl ReplicaDisk for Disk {
             Some((*index, CheckpointSummary::read(std::io::Cursor::new(&file.bytes)).ok()?))
         });
         Ok(dated.max_by_key(|(index, summary)| (summary.time_ms, *index)))
-    }
-
-    fn pass_mark_on(&self, _shard: ShardId, former: RaftId, raft_id: RaftId) {
-        let mut marks = lock(&self.checkpoints.marks);
-        if let Some(mark) = marks.remove(&former) {
-            mark.pass_on(former, raft_id);
-            marks.insert(raft_id, mark);
-        }
     }
 
     fn destroy(&self, shard: ShardId) -> anyhow::Result<()> {
@@ -292,8 +283,8 @@ impl SimNode {
         });
         let (log_handle, log) = LogQueue::detached(Arc::clone(&start.side), write_now);
         let stored = stored_replicas(&mut start.store.clone()).expect("memory does not fail");
-        let marks: Vec<Mark> = lock(&start.checkpoints.marks).values().cloned().collect();
-        mark::judge(&marks);
+        let marks: Vec<Marker> = lock(&start.checkpoints.marks).values().cloned().collect();
+        marker::judge(&marks);
         let shared = Arc::new(NodeShared {
             // Small, so that it is cheap to have a script aborted.
             effects_bytes_max: 1 << 16,
@@ -315,7 +306,7 @@ impl SimNode {
             shards: Registry::default(),
             log: log_handle,
             checkpoints: Box::new(start.checkpoints.clone()),
-            trial: crate::lock::OneAtATime::default(),
+            suspect: Mutex::default(),
             persistence: AtomicI32::default(),
             limits: Mutex::default(),
             room: Arc::clone(&start.room),
@@ -387,10 +378,10 @@ impl SimNode {
         self.executors.history.push(History::Loaded { shard, raft_id, index: executor.state().1 });
         let (shared, inbox) = (Arc::clone(&handle.shared), handle.executor.clone());
         let next_duty = clock::instant() + executor::DUTY_PERIOD;
-        let (slow, held) = (None, Vec::new());
+        let (pause, held) = (None, Vec::new());
         self.executors
             .hosted
-            .insert(shard, Hosted { raft_id, executor, shared, inbox, next_duty, slow, held });
+            .insert(shard, Hosted { raft_id, executor, shared, inbox, next_duty, pause, held });
         self.shared.shards.insert(handle);
         self.shared.consensus.send(ToConsensus::Open(Box::new(parts)));
         spread(&self.shared, &self.topology);
@@ -501,8 +492,8 @@ impl SimNode {
             Part::Executor(shard) => {
                 let hosted =
                     self.executors.hosted.get(&shard).filter(|h| !h.executor.is_stopped())?;
-                if hosted.slow.is_some() {
-                    return Some(SLOW_LOOK);
+                if hosted.pause.is_some() {
+                    return Some(PAUSE_POLL);
                 }
                 hosted.executor.deadline(hosted.next_duty)
             }
@@ -561,7 +552,7 @@ impl SimNode {
                     self.disk.checkpoints.remove_old(shard, index);
                 }
                 // The history is the sentinels'.
-                HostEvent::Report { .. } | HostEvent::SetAside { .. } => {}
+                HostEvent::Report { .. } | HostEvent::Quarantined { .. } => {}
                 // Nobody asks here.
                 HostEvent::Restart { .. } => {}
             }
@@ -700,11 +691,11 @@ impl SimNode {
         }
     }
 
-    /// A replica's executor is slow for so long; a primary has its backlog put off, from a command that `choice` picks.
-    pub fn slow_down(&mut self, shard: ShardId, length: Duration, choice: usize) {
+    /// A replica's executor is slow for so long.
+    pub fn slow_down(&mut self, shard: ShardId, length: Duration) {
         if let Some(hosted) = self.executors.hosted.get_mut(&shard) {
             let end = clock::instant() + length;
-            hosted.slow.get_or_insert(Slow::Until { end, choice });
+            hosted.pause.get_or_insert(Pause::SlowUntil(end));
         }
     }
 
@@ -719,7 +710,7 @@ impl SimNode {
     pub fn digest(&self, shard: ShardId) -> Option<(LogIndex, [u8; 16])> {
         // An executor that ended the process stands within an entry.
         let hosted = self.executors.hosted.get(&shard).filter(|it| {
-            self.fatal().is_none() && !it.has_given_up() && !it.executor.differs_from_log()
+            self.fatal().is_none() && !it.is_dying() && !it.executor.differs_from_log()
         })?;
         let (engine, applied) = hosted.executor.state();
         Some((applied, engine.digest()))
@@ -736,12 +727,9 @@ impl SimNode {
 
     /// A replica's status as of now.
     pub fn status(&self, shard: ShardId) -> Option<v1::ReplicaStatus> {
-        self.loop_of(shard).replica(shard).map(Replica::status)
-    }
-
-    /// What a replica waits for whose executor does not go on.
-    pub fn impasse(&self, shard: ShardId) -> Option<String> {
-        self.loop_of(shard).impasse(shard)
+        let stands_still =
+            self.executors.hosted.get(&shard).is_some_and(|it| it.shared.stall().is_some());
+        Some(v1::ReplicaStatus { stands_still, ..self.loop_of(shard).replica(shard)?.status() })
     }
 
     /// A replica's id, term and role.

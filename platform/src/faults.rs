@@ -8,7 +8,7 @@
 //! | --- | --- |
 //! | `HOLDFAST_FAULTS=1` | read the file `faults` in the data folder, again whenever it changes |
 //! | `HOLDFAST_FAILPOINT=POINT:N` | SIGKILL itself when it passes POINT for the Nth time |
-//! | `HOLDFAST_DEADLY=HOW:TEXT` | applying a record that contains TEXT ends the process: HOW is `panic`, `abort`, `overflow` (of the stack), `kill` (by a signal) or `loop` (it never ends); with `tear` it counts as broken off half-way |
+//! | `HOLDFAST_DEADLY=HOW:TEXT` | applying a record that contains TEXT ends the process: HOW is `panic`, `abort`, `overflow` (of the stack), `kill` (by a signal) or `loop` (it never ends) |
 //! | `HOLDFAST_CLOCK_OFFSET_MS=N` | wall clock ahead (or behind, if negative) by N ms |
 //! | `HOLDFAST_CLOCK_RATE_PPM=N` | wall clock and lease clock run N millionths too fast (or slow) |
 //! | `HOLDFAST_BOOT_ID=TEXT` | the machine's boot id |
@@ -100,8 +100,6 @@ pub enum Death {
     Loop,
     /// It does not, and takes a quarter of a second of a processor.
     Slow,
-    /// It does not: it is executed, and then taken for one that was broken off.
-    Tear,
 }
 
 /// What a thread panics with when it applies a deadly record.
@@ -224,11 +222,6 @@ pub(crate) fn memory_limit() -> Option<u64> {
     requested("HOLDFAST_MEMORY_MB")?.parse::<u64>().ok()?.checked_mul(1 << 20)
 }
 
-/// The highest format version that a node is to know, as if it were an older build.
-pub fn level_max() -> Option<u16> {
-    requested("HOLDFAST_LEVEL")?.parse().ok()
-}
-
 /// The only way from outside the process to a fault.
 fn requested(variable: &str) -> Option<String> {
     AVAILABLE.then(|| std::env::var(variable).ok()).flatten()
@@ -249,7 +242,6 @@ fn parse_deadly(text: &str) -> Option<(Death, String)> {
         "kill" => Death::Kill,
         "loop" => Death::Loop,
         "slow" => Death::Slow,
-        "tear" => Death::Tear,
         _ => return None,
     };
     (!text.is_empty()).then(|| (how, text.to_owned()))
@@ -331,17 +323,11 @@ pub fn end_this_process() -> ! {
 
 thread_local! {
     static SPARED: Cell<bool> = const { Cell::new(false) };
-    static TEARS: Cell<bool> = const { Cell::new(false) };
 }
 
 /// Deadly records do nothing on this thread.
 pub fn spare_this_thread(spared: bool) {
     SPARED.set(spared);
-}
-
-/// On this thread all deadly records [tear](Death::Tear): the threads of a search simulate different clusters.
-pub fn tear_on_this_thread(tears: bool) {
-    TEARS.set(tears);
 }
 
 /// From now on records that contain this text are deadly; `None`: no record is.
@@ -351,21 +337,22 @@ pub fn make_deadly(record: Option<(Death, String)>) {
     *text = record;
 }
 
-/// A record is about to be applied. `is_executed`: not only answered again. True: it is to [tear](Death::Tear) the state.
+/// A record is about to be applied. `is_executed`: not only answered again.
 #[inline]
-pub fn strike(record: &[u8], is_executed: impl FnOnce() -> bool) -> bool {
-    DEADLY.load(Ordering::Relaxed) && is_executed() && strike_if_deadly(record)
+pub fn strike(record: &[u8], is_executed: impl FnOnce() -> bool) {
+    if DEADLY.load(Ordering::Relaxed) && is_executed() {
+        strike_if_deadly(record);
+    }
 }
 
 #[cold]
-fn strike_if_deadly(record: &[u8]) -> bool {
+fn strike_if_deadly(record: &[u8]) {
     let deadly = DEADLY_TEXT.lock().unwrap_or_else(PoisonError::into_inner).clone();
-    let Some((how, text)) = deadly else { return false };
+    let Some((how, text)) = deadly else { return };
     let is_it = record.windows(text.len()).any(|part| part == text.as_bytes());
     if SPARED.get() || !is_it {
-        return false;
+        return;
     }
-    let how = if TEARS.get() { Death::Tear } else { how };
     match how {
         Death::Panic => std::panic::panic_any(Struck),
         Death::Abort => std::process::abort(),
@@ -380,9 +367,7 @@ fn strike_if_deadly(record: &[u8]) -> bool {
         Death::Loop => loop {
             std::hint::spin_loop();
         },
-        Death::Tear => {}
     }
-    how == Death::Tear
 }
 
 /// Uses up the stack.
@@ -460,7 +445,7 @@ mod tests {
         const NAME: &str = "faults::tests::only_builds_for_tests_heed_the_environment";
         if std::env::var_os("HOLDFAST_DEADLY").is_none() {
             let variables = [
-                ("HOLDFAST_DEADLY", "tear:x"),
+                ("HOLDFAST_DEADLY", "panic:x"),
                 ("HOLDFAST_MEMORY_MB", "1"),
                 ("HOLDFAST_FAULTS", "1"),
             ];

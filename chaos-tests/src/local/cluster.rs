@@ -528,7 +528,7 @@ impl Target for LocalCluster {
         let executed = async move {
             let mut leaving = Connection::open(&uri, Some(&tls)).await?;
             for _ in 0..writes {
-                // Not a command that counts as cheap: no budget is kept for those.
+                // Not a command that counts as cheap, which would run on the thread of the link.
                 leaving.push(&["RPUSH", &key, SLOW]);
             }
             leaving.flush().await?;

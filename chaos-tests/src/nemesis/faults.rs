@@ -559,7 +559,7 @@ impl Lane {
     }
 
     fn backlog(&mut self, episode: &mut Episode) -> anyhow::Result<()> {
-        /// Of 250 ms each: more than a primary executes before it puts the rest off.
+        /// Of 250 ms each.
         const WRITES: u32 = 12;
         /// Until the next one. All replicas do the work, on the same few cores, and again when they replay it.
         const REST: Duration = Duration::from_secs(15);

@@ -459,10 +459,9 @@ fn scan_asks() -> Vec<Ask> {
 }
 
 impl World {
-    /// A client will soon send a record that ends whoever applies it, or has to be broken off.
+    /// A client will soon send a record that ends whoever applies it.
     pub(crate) fn make_deadly(&mut self, spared: Option<usize>) {
         faults::make_deadly(Some((faults::Death::Panic, DEADLY_TEXT.to_owned())));
-        faults::tear_on_this_thread(self.plan.tears());
         for (at, machine) in self.machines.iter_mut().enumerate() {
             machine.spared = spared == Some(at);
             // Who had executed what is then set aside may need another's state.

@@ -129,12 +129,12 @@ impl World {
                 process.waste_memory(ShardId(shard), choice);
             }
             Fault::Backlog { shard, length, quick } => {
-                let (now, choice) = (self.now, length.as_millis() as usize);
+                let now = self.now;
                 for (node, machine) in self.machines.iter_mut().enumerate() {
                     machine.set_clock(now);
                     if let Some(process) = machine.process.as_mut().filter(|_| quick != Some(node))
                     {
-                        process.slow_down(ShardId(shard), length, choice);
+                        process.slow_down(ShardId(shard), length);
                     }
                 }
             }

@@ -644,9 +644,8 @@ impl World {
             }
             let Some((goal, leader)) = goal else {
                 let processes = self.machines.iter().filter_map(|machine| machine.process.as_ref());
-                let why: Vec<String> = processes
-                    .filter_map(|p| p.impasse(shard).or_else(|| Some(describe(&p.status(shard)?))))
-                    .collect();
+                let why: Vec<String> =
+                    processes.filter_map(|p| Some(describe(&p.status(shard)?))).collect();
                 return Some(format!("{shard}: nobody serves; {}", why.join("; ")));
             };
             let spoiled =

@@ -6,7 +6,6 @@ use std::fmt;
 use std::ops::Range;
 use std::time::Duration;
 
-use holdfast_node::sim::LEFT_TO_SUCCESSOR;
 use holdfast_proto::rng::Rng;
 use holdfast_proto::v1::NodeDuty;
 
@@ -159,7 +158,7 @@ pub enum Fault {
     DeadlyRecord {
         spared: Option<usize>,
     },
-    /// The executors of a shard are slow, but for one node's, and its primary has what waits put off.
+    /// The executors of a shard are slow, but for one node's.
     Backlog {
         shard: u32,
         length: Duration,
@@ -721,11 +720,6 @@ impl Plan {
         plan
     }
 
-    /// Whether its deadly records are broken off, and end no process.
-    pub(super) fn tears(&self) -> bool {
-        self.seed % 3 == 2
-    }
-
     /// One or a few, every few seconds. The faults are left unsorted.
     pub(super) fn add_deadly_records(&mut self, rng: &mut Rng, spared: Option<usize>) {
         let mut at = BEGIN + ms(rng.below(1_000));
@@ -745,14 +739,13 @@ impl Plan {
             let other = self.faults.get(rng.below(2 * self.faults.len() as u64 + 1) as usize);
             let any = BEGIN + ms(rng.below(self.length.as_millis() as u64));
             let at = other.map_or(any, |(at, _)| at.saturating_sub(ms(rng.below(100))).max(BEGIN));
-            // Without sentinels nobody replaces one that has a checkpoint of what it should not have executed.
             let is_quick = self.sentinels > 0 && rng.chance(20);
             let quick = is_quick.then(|| rng.below(self.nodes as u64) as usize);
             let shard = 1 + rng.below(self.shards as u64) as u32;
             let length = 200 + rng.below(300) as usize;
             self.faults.push((at, Fault::Backlog { shard, length: ms(length as u64), quick }));
-            if length.is_multiple_of(LEFT_TO_SUCCESSOR) {
-                let node = length / LEFT_TO_SUCCESSOR % self.nodes;
+            if length.is_multiple_of(4) {
+                let node = length / 4 % self.nodes;
                 self.faults.push((at + ms(40), Fault::Transfer { shard, node }));
             }
         }

@@ -113,12 +113,6 @@ fn seeds_that_once_failed_run_clean() {
     }
 }
 
-/// All replicas restart between a backlog and the decision about it, and are told to take checkpoints.
-#[test]
-fn no_checkpoint_has_a_backlog_that_was_replayed_before_it_was_put_off() {
-    assert_eq!(run_caught(&PlanKind::Deadly.plan(29_002_777), false).violation, None);
-}
-
 /// It would go past a deadly record on a state that is given up, and pass for one that may have answered it.
 #[test]
 fn an_executor_that_is_to_begin_again_applies_nothing_more() {

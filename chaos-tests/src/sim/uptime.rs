@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use holdfast_node::sim::{LEVEL, LOG_FIRST};
+use holdfast_node::sim::LEVEL;
 use holdfast_proto::ids::ShardId;
 use holdfast_proto::rng::Rng;
 
@@ -18,21 +18,12 @@ const DAYS: u32 = 56;
 /// Of each day; for the rest all processes are suspended.
 const WORKING_HOURS: Duration = ms(2_500);
 /// Of the newer build.
-pub(super) const NEXT_LEVEL: u16 = LEVEL;
+pub(super) const NEXT_LEVEL: u16 = LEVEL + 1;
 
 impl Plan {
-    /// The format version with which the cluster begins. Backlogs and aborted records belong to the log-first format.
-    pub(crate) fn first_level(&self) -> u16 {
-        let needs_log_first = |(_, fault): &(Duration, Fault)| match fault {
-            Fault::DeadlyRecord { .. } => !self.seed.is_multiple_of(3),
-            fault => matches!(fault, Fault::Backlog { .. }),
-        };
-        if self.upgrades || self.faults.iter().any(needs_log_first) { LOG_FIRST } else { LEVEL }
-    }
-
     /// Whether some scripts run out of memory after they have written, so that their primary needs a repair.
     pub(crate) fn aborts_scripts(&self) -> bool {
-        self.seed % 4 == 1 && !self.only_moves_slots() && self.first_level() == LEVEL
+        self.seed % 4 == 1 && !self.only_moves_slots()
     }
 
     /// Nodes get a newer build one after the other, and some go back, among the faults of other plans.
@@ -52,7 +43,7 @@ impl Plan {
         for _ in 0..rng.below(3) {
             let (node, at) = (rng.below(plan.nodes as u64) as usize, at + ms(rng.below(5_000)));
             plan.faults.push((at - ms(rng.below(1_000)), Fault::Checkpoint { node }));
-            plan.faults.push((at, Fault::Build { node, level: LOG_FIRST }));
+            plan.faults.push((at, Fault::Build { node, level: LEVEL }));
             plan.faults.push((at + ms(rng.below(4_000)), Fault::Build { node, level: NEXT_LEVEL }));
         }
         plan.faults.sort_by_key(|(at, _)| *at);
@@ -115,8 +106,7 @@ impl World {
         let Some((engine, _)) = machine.process.as_ref().and_then(|it| it.engine(shard)) else {
             return;
         };
-        let (level, of_cluster) =
-            (engine.level(), self.newest_level.max(self.plan.first_level().into()));
+        let (level, of_cluster) = (engine.level(), self.newest_level.max(LEVEL.into()));
         if level > machine.level || u32::from(level) > of_cluster {
             let text = format!(
                 "{shard}: node {} knows {}, and is at {level} in a cluster of {of_cluster}",

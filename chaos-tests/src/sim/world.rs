@@ -21,6 +21,7 @@ use super::plan::{Plan, Proc};
 use super::scenes::Armed;
 use super::sentinels::Sentinel;
 use super::uptime::NEXT_LEVEL;
+use holdfast_node::sim::LEVEL;
 
 /// Boot: the first elections are over by then.
 const BOOT: Duration = Duration::from_millis(1_500);
@@ -294,8 +295,7 @@ impl World {
             let per_mille = if plan.nights.is_empty() { 960 + rng.below(81) } else { 1000 };
             Clock::new(&mut rng, per_mille)
         };
-        let machines =
-            (0..plan.nodes).map(|at| Machine::new(clock(at), plan.first_level())).collect();
+        let machines = (0..plan.nodes).map(|at| Machine::new(clock(at), LEVEL)).collect();
         let proxies = (0..plan.proxies).map(|at| Proxy::new(clock(at))).collect();
         let sentinels = (0..plan.sentinels).map(|at| Sentinel::new(at, clock(at))).collect();
         let mut world = Self {
@@ -664,7 +664,7 @@ fn fixed_topology(plan: &Plan) -> v1::Topology {
         .collect();
     v1::Topology {
         version: 1,
-        level: plan.first_level().into(),
+        level: LEVEL.into(),
         cluster_id: super::CLUSTER.to_vec().into(),
         nodes,
         shards,

@@ -6,7 +6,7 @@
 
 #![allow(unsafe_code)]
 
-use super::{growth_bytes_max, spill, surges, tops};
+use super::{growth_bytes_max, surges, tops};
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::ops::RangeInclusive;
 use std::ptr::NonNull;
@@ -82,10 +82,6 @@ impl Allocator {
     /// As [`GlobalAlloc::dealloc`].
     #[inline]
     unsafe fn free(&self, start: *mut u8, layout: Layout) {
-        if spill::holds(start) {
-            // SAFETY: the caller vouches for the same.
-            return unsafe { spill::free(start, layout) };
-        }
         let block = block_for(layout);
         if block.and_then(|block| self.keep(start, block)).is_none() {
             // SAFETY: see below.
@@ -95,14 +91,14 @@ impl Allocator {
 }
 
 // SAFETY: every pointer comes from `System` and goes back there under the same layout, `block_for` of the caller's or
-// else that itself, which is at least as large and as aligned. A kept block is handed out once. One that has spilled goes back to its file.
+// else that itself, which is at least as large and as aligned. A kept block is handed out once.
 unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         surges::take(layout.size());
         tops::note(layout.size());
         // SAFETY: the caller vouches for the same.
-        spill::take(layout).unwrap_or_else(|| unsafe { self.in_memory(layout) })
+        unsafe { self.in_memory(layout) }
     }
 
     #[inline]
@@ -110,15 +106,7 @@ unsafe impl GlobalAlloc for Allocator {
         surges::take(layout.size());
         tops::note(layout.size());
         // SAFETY: see above.
-        unsafe {
-            match spill::take(layout) {
-                Some(start) => {
-                    start.write_bytes(0, layout.size());
-                    start
-                }
-                None => System.alloc_zeroed(block_for(layout).unwrap_or(layout)),
-            }
-        }
+        unsafe { System.alloc_zeroed(block_for(layout).unwrap_or(layout)) }
     }
 
     #[inline]
@@ -137,24 +125,16 @@ unsafe impl GlobalAlloc for Allocator {
         // what is copied. For the rest see above.
         unsafe {
             let wanted = Layout::from_size_align_unchecked(size, layout.align());
-            let (old, new, has_spilled) =
-                (block_for(layout), block_for(wanted), spill::holds(start));
-            let spilled =
-                (has_spilled || size > layout.size()).then(|| spill::take(wanted)).flatten();
-            let other = spilled
-                .or_else(|| has_spilled.then(|| self.in_memory(wanted)))
-                .or_else(|| self.take(new.filter(|_| new != old)?));
-            let Some(other) = other else {
+            let (old, new) = (block_for(layout), block_for(wanted));
+            let Some(other) = new.filter(|_| new != old).and_then(|new| self.take(new)) else {
                 return System.realloc(
                     start,
                     old.unwrap_or(layout),
                     new.map_or(size, |it| it.size()),
                 );
             };
-            if !other.is_null() {
-                other.copy_from_nonoverlapping(start, size.min(layout.size()));
-                self.free(start, layout);
-            }
+            other.copy_from_nonoverlapping(start, size.min(layout.size()));
+            self.free(start, layout);
             other
         }
     }

@@ -1,19 +1,18 @@
 //! What the process takes from the system beyond its data, and when that is given back: after [`bursts`], and under [`pressure`].
-//! What shards take for a moment is bounded by [`surges`]; what must be had all the same may [`spill`] into a file.
+//! What shards take for a moment is bounded by [`surges`].
 
 mod blocks;
 pub(crate) mod bursts;
 mod long_writes;
 mod pressure;
-pub(crate) mod spill;
 pub(crate) mod surges;
 mod tops;
 
 pub use blocks::Allocator;
 pub(crate) use long_writes::{Admission, LONG_WRITE_BYTES};
 pub(crate) use pressure::{
-    Waste, growth_bytes_max, is_near_limit, left_beside, limit_bytes, nearness, note_repacked,
-    waiting_bytes_max, waste,
+    Waste, growth_bytes_max, left_beside, limit_bytes, nearness, note_repacked, waiting_bytes_max,
+    waste,
 };
 
 use crate::lock::lock;
@@ -56,7 +55,7 @@ pub(crate) fn discard(bytes: &mut [u8]) {
     let page = rustix::param::page_size();
     let Some(pages) = bytes.get_mut(bytes.as_ptr().align_offset(page)..) else { return };
     // SAFETY: the pages are borrowed, and the heap is private memory without a file, so this is like writing zeros to them. A
-    // failure leaves them as they are, and so does success with those that have spilled.
+    // failure leaves them as they are.
     unsafe {
         libc::madvise(pages.as_mut_ptr().cast(), pages.len() / page * page, libc::MADV_DONTNEED);
     }
@@ -137,11 +136,7 @@ impl Watch {
 
     fn end_period(&mut self, number: u64) {
         self.allocator.release();
-        spill::trim();
         if number.is_multiple_of(RARE_PERIODS) {
-            if let Some(bytes) = spill::notable_bytes() {
-                tracing::warn!(bytes, "memory is short, so data lie in a file: shards may be slow");
-            }
             // A container may be given more or less while it runs.
             self.pool = Pool::find();
             if self.heap == Heap::Bare && Level::of(&self.pool).resident >= BARE_BYTES_MIN {

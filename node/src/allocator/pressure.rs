@@ -53,11 +53,6 @@ pub(crate) fn nearness() -> Option<Waste> {
     usize::from(NEARNESS.load(Ordering::Relaxed)).checked_sub(1).map(|place| Waste::ALL[place])
 }
 
-/// Whether the process is in about the last fifth of its memory, with holes or without.
-pub(crate) fn is_near_limit() -> bool {
-    NEARNESS.load(Ordering::Relaxed) > 0
-}
-
 /// What may wait in a queue that nothing holds back: any amount, unless memory is short.
 pub(crate) fn waiting_bytes_max() -> u64 {
     WAITING_BYTES_MAX.load(Ordering::Relaxed)

@@ -122,16 +122,6 @@ pub(crate) fn stop_counting() {
     SURGES.end(SURGE.replace(Surge::NONE));
 }
 
-/// Whether others may be waiting for this thread.
-pub(crate) fn leads() -> bool {
-    SURGE.get().lead.is_some()
-}
-
-/// Whether any thread [`leads`].
-pub(crate) fn is_led() -> bool {
-    lock(&SURGES.ledger).lead.is_some()
-}
-
 /// Before an allocation.
 #[inline]
 pub(super) fn take(bytes: usize) {

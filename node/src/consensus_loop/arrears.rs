@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-/// An executor that does not get on gets so many shares, up to so many bytes; and more while a decision that it needs may be to come.
+/// An executor that does not get on gets so many shares, up to so many bytes.
 const STUCK_SHARES: usize = 4;
 const STUCK_BYTES_MAX: usize = 256 << 20;
 /// Longer than a busy machine keeps a thread waiting.
@@ -23,12 +23,6 @@ const ENTRIES_MIN: u64 = 4;
 /// Likewise so many bytes, however small the share is.
 const BYTES_MIN: usize = 4 << 20;
 
-/// How many of the `entries` within which a decision would come are taken for its sake. Near the limit of its memory a node would be
-/// killed for one that may never come, and all followers of a slow script with it.
-pub(super) fn decided_within(entries: u64, is_near_limit: bool, is_decided: bool) -> u64 {
-    if is_near_limit && !is_decided { 0 } else { entries }
-}
-
 pub(crate) struct Arrears {
     /// This replica's share of its node.
     share_bytes: usize,
@@ -39,7 +33,6 @@ pub(crate) struct Arrears {
     unwritten_bytes: usize,
     /// What the executor had applied at the last look, and since when it has had more to do than that.
     progress: (LogIndex, Duration),
-    excused: Duration,
     /// Of the last entries that were left, until they are asked for again.
     left_bytes: Option<usize>,
     /// Since when this replica has waited for the others, and has had nothing to do.
@@ -59,7 +52,6 @@ impl Arrears {
             bytes: 0,
             unwritten_bytes: 0,
             progress: Default::default(),
-            excused: Duration::ZERO,
             left_bytes: None,
             idle_since: None,
             of_node: Arc::clone(of_node),
@@ -119,14 +111,8 @@ impl Arrears {
     }
 
     /// [`Self::are_too_large`], for entries that have come.
-    pub(super) fn leave(
-        &mut self,
-        now: Duration,
-        applied: LogIndex,
-        bytes: usize,
-        decided_within: u64,
-    ) -> bool {
-        let are_left = self.are_too_large(now, applied, bytes, decided_within);
+    pub(super) fn leave(&mut self, now: Duration, applied: LogIndex, bytes: usize) -> bool {
+        let are_left = self.are_too_large(now, applied, bytes);
         if are_left {
             self.left_bytes.get_or_insert(bytes);
         }
@@ -134,44 +120,21 @@ impl Arrears {
     }
 
     /// Once, when entries that were left would be taken. Their leader would wait as long as they could be under way.
-    pub(super) fn asks_again(
-        &mut self,
-        now: Duration,
-        applied: LogIndex,
-        decided_within: u64,
-    ) -> bool {
-        let asks = self
-            .left_bytes
-            .is_some_and(|bytes| !self.are_too_large(now, applied, bytes, decided_within));
+    pub(super) fn asks_again(&mut self, now: Duration, applied: LogIndex) -> bool {
+        let asks = self.left_bytes.is_some_and(|bytes| !self.are_too_large(now, applied, bytes));
         self.left_bytes.take_if(|_| asks).is_some()
     }
 
-    /// The executor is at something else than entries, and so needs no decision.
-    pub(super) fn excuse(&mut self, now: Duration) {
-        self.excused = now;
-    }
-
-    /// Whether to leave `more_bytes`. A decision that a stuck executor needs comes within `decided_within` entries; 0: it does without.
-    fn are_too_large(
-        &mut self,
-        now: Duration,
-        applied: LogIndex,
-        more_bytes: usize,
-        decided_within: u64,
-    ) -> bool {
+    /// Whether to leave `more_bytes`.
+    fn are_too_large(&mut self, now: Duration, applied: LogIndex, more_bytes: usize) -> bool {
         self.forget(now, applied);
-        let is_stuck = now >= self.progress.1.max(self.excused) + STUCK_AFTER;
+        let is_stuck = now >= self.progress.1 + STUCK_AFTER;
+        if self.must_wait(now) {
+            return self.bytes + self.unwritten_bytes + more_bytes > self.share_bytes;
+        }
         let stuck_bytes_max = STUCK_BYTES_MAX.min(STUCK_SHARES * self.share_bytes);
-        let (bytes_max, entries_min) = match is_stuck {
-            true if decided_within > 0 => (stuck_bytes_max, decided_within),
-            _ if self.must_wait(now) => {
-                return self.bytes + self.unwritten_bytes + more_bytes > self.share_bytes;
-            }
-            true => (BYTES_MIN.max(stuck_bytes_max), ENTRIES_MIN),
-            false => (BYTES_MIN.max(self.share_bytes), ENTRIES_MIN),
-        };
-        self.bytes > bytes_max
-            && self.batches.back().is_some_and(|(last, _)| last.0 > applied.0 + entries_min)
+        self.bytes > BYTES_MIN.max(if is_stuck { stuck_bytes_max } else { self.share_bytes })
+            && self.batches.back().is_some_and(|(last, _)| last.0 > applied.0 + ENTRIES_MIN)
     }
 
     fn forget(&mut self, now: Duration, applied: LogIndex) {
@@ -208,24 +171,6 @@ mod tests {
     }
 
     #[test]
-    fn arrears_of_a_stuck_executor_are_too_large_if_they_are_both_long_and_many() {
-        let are_too_large = |count, decided_within| {
-            of_entries(count, 64 << 20).are_too_large(STUCK_AFTER, LogIndex(0), 0, decided_within)
-        };
-        assert!(are_too_large(257, 10) && !are_too_large(256, 10) && !are_too_large(300, 300));
-    }
-
-    #[test]
-    fn a_slow_follower_near_its_limit_takes_a_few_shares() {
-        let are_too_large = |count, is_near_limit, is_decided| {
-            let within = decided_within(256, is_near_limit, is_decided);
-            of_entries(count, 8 << 20).are_too_large(STUCK_AFTER, LogIndex(0), 0, within)
-        };
-        assert!(are_too_large(33, true, false) && !are_too_large(32, true, false));
-        assert!(!are_too_large(200, false, false) && !are_too_large(200, true, true));
-    }
-
-    #[test]
     fn one_slow_executor_does_not_fill_its_node() {
         let of_node = Arc::default();
         let mut slow = filled(Arrears::new(512 << 10, &of_node, 512 << 20), 100);
@@ -238,14 +183,10 @@ mod tests {
     fn followers_of_a_full_node_keep_to_their_share() {
         let of_node = Arc::default();
         let with = |count| filled(Arrears::new(512 << 10, &of_node, 512 << 20), count);
-        let is_refused =
-            |count, more| with(count).are_too_large(Duration::ZERO, LogIndex(0), more, 256);
+        let is_refused = |count, more| with(count).are_too_large(Duration::ZERO, LogIndex(0), more);
         assert!(!is_refused(4, 7 << 20) && is_refused(5, 1));
         let mut others = [with(40), with(40)];
         assert!(!is_refused(0, 512 << 10) && is_refused(0, 7 << 20) && is_refused(1, 1));
-        // A decision that one may need still comes.
-        assert!(!others[0].are_too_large(STUCK_AFTER, LogIndex(0), 7 << 20, 40));
-        assert!(others[0].are_too_large(STUCK_AFTER, LogIndex(0), 1, 39));
         others[0].count(STUCK_AFTER, LogIndex(0), 0);
         assert!(is_refused(0, 7 << 20), "it is at a slow script");
         others[0].await_turn(COUNTED_FOR);
@@ -265,11 +206,11 @@ mod tests {
         let with = |count| filled(Arrears::new(512 << 10, &of_node, 512 << 20), count);
         let (busy, mut idle) = (with(70), with(0));
         assert!(busy.crowd_others_out() && !idle.crowd_others_out());
-        assert!(idle.leave(Duration::ZERO, LogIndex(0), 1 << 20, 256));
+        assert!(idle.leave(Duration::ZERO, LogIndex(0), 1 << 20));
         let asks = [STUCK_AFTER / 2, STUCK_AFTER, STUCK_AFTER]
-            .map(|now| idle.asks_again(now, LogIndex(0), 256));
+            .map(|now| idle.asks_again(now, LogIndex(0)));
         assert_eq!(asks, [false, true, false]);
-        assert!(!idle.leave(STUCK_AFTER, LogIndex(0), 1 << 20, 256));
+        assert!(!idle.leave(STUCK_AFTER, LogIndex(0), 1 << 20));
         let _more = with(11);
         assert!(idle.must_wait(STUCK_AFTER));
     }
@@ -279,14 +220,7 @@ mod tests {
         let mut arrears = of_entries(30, 16 << 20);
         for applied in 0..20 {
             let now = Duration::from_secs(applied);
-            assert_eq!(
-                arrears.are_too_large(now, LogIndex(applied), 0, 256),
-                applied < 14,
-                "{applied}"
-            );
+            assert_eq!(arrears.are_too_large(now, LogIndex(applied), 0), applied < 14, "{applied}");
         }
-        let mut loading = of_entries(30, 16 << 20);
-        loading.excuse(STUCK_AFTER);
-        assert!(loading.are_too_large(STUCK_AFTER, LogIndex(0), 0, 256));
     }
 }

@@ -4,21 +4,19 @@ mod execution;
 mod flow;
 mod orders;
 mod progress;
-mod remedies;
+mod stall;
 
 use super::Shell;
 use super::arrears::Arrears;
 use super::catch_up::CatchUp;
 use super::heirs::Heirs;
-use super::impasse::{Heard, Impasse};
 use super::log_index::EntryCount;
 use super::pacing::Pacing;
 use super::proposal::Pending;
 use super::room::Disks;
 use super::scrubs::Scrubs;
 use super::shard_clock::ShardClock;
-use super::trail::Trail;
-use super::{APPEND, HEARTBEAT, HEARTBEAT_RESPONSE, VOTE_RESPONSE};
+use super::{HEARTBEAT, HEARTBEAT_RESPONSE, VOTE_RESPONSE};
 use crate::core::hosting;
 use crate::links::{Replies, not_primary_payload};
 use crate::messages::{GroupParts, HostEvent, OrderAsker, ShardHandle, ToExecutor};
@@ -27,20 +25,18 @@ use crate::shard_shared::Follower;
 use bytes::Bytes;
 use execution::Executing;
 use holdfast_consensus::deputy;
-use holdfast_consensus::{Committed, Outputs, ProposeError, Recovery, Replica, Role, RoleChange};
+use holdfast_consensus::{Committed, Outputs, Recovery, Replica, Role, RoleChange};
 use holdfast_platform::clock;
 use holdfast_platform::faults::{self, Point};
 use holdfast_platform::room::Room;
-use holdfast_proto::frame::{
-    AnswerStatus, BATCH_HEADER_LEN, BatchHeader, Response, is_durable, sets_aside,
-};
+use holdfast_proto::frame::{AnswerStatus, BATCH_HEADER_LEN, BatchHeader, Response, is_durable};
 use holdfast_proto::ids::{LogIndex, NodeId, RaftId, ShardId, Term};
 use holdfast_proto::ranges::Ranges;
 use holdfast_proto::rng::Rng;
 use holdfast_proto::v1;
 use orders::Awaited;
 use progress::SyncPoints;
-use remedies::{Aftermath, Seen, decisions_in};
+use stall::Stalls;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -79,8 +75,6 @@ pub(crate) struct Group {
     /// Entries of ours that are not committed yet, oldest first. Their writers are told when the
     /// leadership goes before that.
     in_flight: VecDeque<(LogIndex, Bytes)>,
-    /// An entry that the replica could not take yet.
-    stuck: Option<Bytes>,
     executing: Executing,
     term: Term,
     leads: bool,
@@ -97,7 +91,6 @@ pub(crate) struct Group {
     /// Of those, entries and bytes for which it was not woken yet.
     unapplied: (usize, usize),
     arrears: Arrears,
-    trail: Trail,
     /// Each entry is synced before it counts as persisted.
     synced: bool,
     sync_points: SyncPoints,
@@ -114,24 +107,19 @@ pub(crate) struct Group {
     ticks_without_reads: u32,
     /// Ticks until the others' progress is published again.
     followers_in: u32,
-    impasse: Impasse,
-    /// The process or the replica ends when this entry is committed. Nothing is proposed behind it: the next primary could not put that off.
-    last_decision: Option<LogIndex>,
-    seen: Seen,
-    aftermath: Aftermath,
+    stalls: Stalls,
+    /// The process ends when this quarantine record is committed. Nothing is proposed behind it.
+    last_entry: Option<LogIndex>,
     scrubs: Scrubs,
     /// Who has offered it a checkpoint last.
     offered_by: RaftId,
     /// Whose checkpoint it has taken, and when: audits need to know.
     copy_of: Option<(RaftId, Duration)>,
     catch_up: CatchUp,
-    backlog_reported: Option<Duration>,
     /// Orders that are done when something happens.
     awaited: Vec<(Awaited, OrderAsker)>,
     pub(super) disks: Disks,
     pub(super) entry_count: EntryCount,
-    /// The script that ran at the last tick.
-    script: Option<u32>,
     /// Members that are given up, whose votes this one has, and what they would say.
     absent: Vec<RaftId>,
     answers: Vec<v1::RaftMessage>,
@@ -139,8 +127,6 @@ pub(crate) struct Group {
 
 impl Group {
     pub(crate) fn new(parts: GroupParts) -> Self {
-        let last = LogIndex(parts.replica.status().last_index);
-        parts.handle.shared.assume_reached(last);
         Self {
             replica: parts.replica,
             handle: parts.handle,
@@ -148,7 +134,6 @@ impl Group {
             pacing: Pacing::default(),
             heirs: Heirs::default(),
             in_flight: VecDeque::new(),
-            stuck: None,
             executing: Executing::default(),
             term: Term(0),
             leads: false,
@@ -161,7 +146,6 @@ impl Group {
             given_to_executor: LogIndex(0),
             unapplied: (0, 0),
             arrears: parts.arrears,
-            trail: parts.trail,
             synced: parts.persistence == v1::PersistenceMode::AofAlways,
             volatile: parts.persistence == v1::PersistenceMode::None,
             lossless: parts.recovery.lossless.then_some(parts.recovery.number),
@@ -171,19 +155,15 @@ impl Group {
             followers: BTreeMap::new(),
             ticks_without_reads: 0,
             followers_in: 0,
-            impasse: Impasse::default(),
-            last_decision: None,
-            seen: Seen::default(),
-            aftermath: Aftermath::default(),
+            stalls: Stalls::default(),
+            last_entry: None,
             offered_by: RaftId(0),
             copy_of: None,
             scrubs: Scrubs::new(clock::monotonic(), parts.seed),
             catch_up: CatchUp::new(clock::monotonic()),
-            backlog_reported: None,
             awaited: Vec::new(),
             disks: Disks::default(),
             entry_count: EntryCount::default(),
-            script: None,
             absent: Vec::new(),
             answers: Vec::new(),
         }
@@ -191,13 +171,6 @@ impl Group {
 
     pub(crate) fn shard(&self) -> ShardId {
         self.handle.shared.shard
-    }
-
-    #[cfg(feature = "simulation")]
-    pub(super) fn impasse(&self) -> Option<String> {
-        let standstill = self.handle.shared.standstill()?;
-        let terms = self.replica.terms_since(standstill.place.index);
-        Some(format!("{standstill:?}, {:?}, terms since {terms:?}", self.impasse))
     }
 
     /// Writes of a link. A leader that does not serve yet keeps them: it will in a moment.
@@ -263,20 +236,10 @@ impl Group {
         let Some(message) = self.take_repair(message) else { return };
         let shard = self.shard();
         let (term, from) = (Term(message.term), RaftId(message.from));
-        let heard = (message.reached > 0).then(|| Heard::of(&message));
-        // A replay comes to its next part only when the last ones are applied.
-        if message.settled > 0 && term >= self.term && !self.replica.is_replaying() {
-            let serves = message.kind == APPEND;
-            self.trail.hear(now, term, LogIndex(message.settled), serves);
-            if let Some(decision) = message.entries.iter().rfind(|entry| sets_aside(&entry.data)) {
-                self.trail.expect_decision(LogIndex(decision.index));
-            }
-        }
         if message.kind == HEARTBEAT && term == self.term && !self.leads {
-            self.handle.shared.backlog.follow(LogIndex(message.settled), self.given_to_executor);
             self.handle.shared.another_loads.store(message.loads, Ordering::Relaxed);
             if message.settled > 0 {
-                self.impasse.is_over();
+                self.stalls.end();
             }
             if message.time_us > 0 {
                 self.clock.hear(clock::monotonic(), term, message.time_us);
@@ -288,20 +251,18 @@ impl Group {
         self.disks.hear(now, &message);
         self.pacing.hear(&message);
         if message.kind == HEARTBEAT_RESPONSE {
+            self.stalls.hear(now, &message);
             self.heirs.hear(now, from, message.loads);
             self.heirs.hear_memory(now, from, message.memory_beside_data);
             self.publish_followers_memory(now);
         }
         let shared = &self.handle.shared;
-        if shared.loads.load(Ordering::Relaxed) {
-            self.arrears.excuse(now);
-        }
         let bytes = message.entries.iter().map(|entry| entry.data.len()).sum();
         if !message.entries.is_empty()
             && message.term == self.term.0
-            && (self.arrears.leave(now, shared.applied_index(), bytes, self.decided_within())
+            && (self.arrears.leave(now, shared.applied_index(), bytes)
                 || self.stays_behind(&message, &shell.node.room))
-            && shared.standstill().is_none()
+            && shared.stall().is_none()
         {
             // As if it were lost: the leader sends it again.
             return;
@@ -311,11 +272,6 @@ impl Group {
             return;
         }
         match self.replica.step(now, message) {
-            Ok(()) if self.leads => {
-                if let Some(heard) = heard {
-                    self.impasse.hear(term, from, heard);
-                }
-            }
             Ok(()) => {}
             Err(error) if error.is_final() => {
                 let raft_id = self.handle.shared.raft_id;
@@ -329,14 +285,11 @@ impl Group {
 
     pub(crate) fn tick(&mut self, now: Duration, shell: &Shell, retired: &Ranges) {
         self.replica.tick(now);
-        self.trail.tick(now);
-        self.seen.tick(now, self.attempted());
-        self.aftermath.tick(now, self.handle.shared.applied_index());
         self.fit_log(now, &shell.node.room);
         self.publish_followers_memory(now);
         self.drop_entries_beyond_memory(now, shell);
         self.drop_entries_beyond_index(now, shell);
-        if self.handle.shared.standstill().is_some() {
+        if self.handle.shared.stall().is_some() {
             self.replica.stand_still();
         }
         if self.scrubs.is_due(now) {
@@ -347,12 +300,10 @@ impl Group {
             self.look_at_followers(now, shell);
             self.look_at_disks(now, shell);
             self.look_at_reads();
-            self.look_for_a_way_out(now, shell);
-            self.look_at_backlog(now, shell);
+            self.look_at_stall(now, shell);
         }
         self.leave_if_loading(now);
         self.wake_executor();
-        self.look_at_script(shell);
         self.look_at_execution(now, shell);
         if self.serves {
             // Not the beginning of this turn: the process may have been paused since.
@@ -397,14 +348,6 @@ impl Group {
         self.take_internal(&[InternalRecord::set_clock(ahead_ms)]);
     }
 
-    /// Further scripts do not queue up behind one that runs long.
-    fn look_at_script(&mut self, shell: &Shell) {
-        let shared = &self.handle.shared;
-        let run = shared.script.run().filter(|_| !self.executes_first(shell));
-        shared.long_script.store(run.is_some() && run == self.script, Ordering::Relaxed);
-        self.script = run;
-    }
-
     /// The lease is kept while reads come, and for a second after.
     fn look_at_reads(&mut self) {
         if self.handle.shared.reads_came.swap(false, Ordering::Relaxed) {
@@ -445,8 +388,8 @@ impl Group {
         }
         shared.publish_followers(published);
         // Those who take the places of replicas that cannot apply the log get a state from after that.
-        let needed = self.impasse.furthest_standstill().filter(|_| self.serves);
-        if needed.is_some_and(|applied| self.replica.status().checkpoint_index <= applied.0) {
+        let needed = self.stalls.last_poison(now).filter(|_| self.serves);
+        if needed.is_some_and(|poison| self.replica.status().checkpoint_index < poison.0) {
             self.handle.executor.send(ToExecutor::Checkpoint(None));
         }
     }
@@ -494,11 +437,10 @@ impl Group {
             }
             self.propose(now, shell);
         }
-        self.give_to_executor(now, shell);
         self.count_arrears(now);
         if self.replica.is_replaying() {
             self.handle.shared.wake_when_applied.store(true, Ordering::SeqCst);
-            if self.handle.shared.standstill().is_some() || self.trail.holds_any() {
+            if self.handle.shared.stall().is_some() {
                 self.replica.stand_still();
             }
         }
@@ -509,40 +451,13 @@ impl Group {
     }
 
     fn propose(&mut self, now: Duration, shell: &mut Shell) {
-        if self.last_decision.is_some() {
+        if self.last_entry.is_some() {
             return;
         }
         if self.leads && !self.serves {
             self.end_recovery(now, shell);
         }
-        if self.executes_first(shell) {
-            return self.dispatch_batch(now, shell);
-        }
-        while !self.executes_first(shell) && self.may_propose(now) {
-            self.stamp_after_causes(now, shell);
-            let Some(entry) = self.next_entry(now, shell) else { return };
-            faults::reach(Point::BeforePropose);
-            match self.replica.propose(now, entry.clone()) {
-                Ok((_, index)) => {
-                    self.in_flight.push_back((index, entry));
-                }
-                Err(
-                    ProposeError::Busy
-                    | ProposeError::Transferring { .. }
-                    | ProposeError::Recovering,
-                ) => {
-                    self.stuck = Some(entry);
-                    return;
-                }
-                Err(ProposeError::NotLeader { .. }) => {
-                    // The role change that says so is on its way in the outputs.
-                    let payload = self.not_primary();
-                    let records = &entry[BATCH_HEADER_LEN..];
-                    answer_chunk(&mut shell.replies, records, AnswerStatus::NotPrimary, &payload);
-                    return;
-                }
-            }
-        }
+        self.dispatch_batch(now, shell);
     }
 
     /// The next entry gets no earlier time than what its writers have seen on other shards.
@@ -568,9 +483,6 @@ impl Group {
     }
 
     fn next_entry(&mut self, now: Duration, shell: &Shell) -> Option<Bytes> {
-        if let Some(stuck) = self.stuck.take() {
-            return Some(stuck);
-        }
         if self.pending.is_empty() {
             return None;
         }
@@ -597,22 +509,15 @@ impl Group {
         self.handle.shared.publish_lease(self.replica.lease_until());
         for message in &mut out.messages {
             match message.kind {
-                HEARTBEAT
-                    if self.serves || self.handle.shared.backlog.inherited(self.term).is_some() =>
-                {
-                    message.settled = self.handle.shared.backlog.settled().0;
+                HEARTBEAT if self.serves => {
+                    // Builds that also know older format versions take no checkpoint beyond this.
+                    message.settled = self.handle.shared.applied_index().0;
                     message.spares_short = self.spares_short();
-                    message.time_us =
-                        if self.serves { self.clock.time_us(clock::monotonic()) } else { 0 };
+                    message.time_us = self.clock.time_us(clock::monotonic());
                     message.loads = self.heirs.another_loads(RaftId(message.to));
                 }
-                // Its first writes may leave before its executor has heard that it serves.
-                APPEND if self.serves => {
-                    let settled = self.handle.shared.backlog.settled();
-                    message.settled = settled.max(self.replica.own_entry()).0;
-                }
                 HEARTBEAT_RESPONSE => {
-                    Heard::from(&*self.handle.shared).tell(message);
+                    self.handle.shared.stall().inspect(|it| stall::report(*it, message));
                     // Neither could serve if it were handed the shard.
                     message.loads =
                         self.handle.shared.loads.load(Ordering::Relaxed) || self.is_stale();
@@ -620,8 +525,7 @@ impl Group {
                         crate::allocator::left_beside(|| shell.node.shards.used_memory())
                             .unwrap_or(0);
                     let applied = self.handle.shared.applied_index();
-                    message.asks_again =
-                        self.arrears.asks_again(now, applied, self.decided_within());
+                    message.asks_again = self.arrears.asks_again(now, applied);
                     self.disks.tell(&shell.node.room, message);
                 }
                 VOTE_RESPONSE => {
@@ -643,7 +547,6 @@ impl Group {
         }
         shell.writes.append(&mut out.writes);
         if let Some(meta) = out.restored.take() {
-            self.trail.clear();
             self.handle.executor.send(ToExecutor::Restore(meta.index));
             shell.let_executors_run();
         }
@@ -654,8 +557,7 @@ impl Group {
                 let note = |entry| crate::sim::History::Committed { shard, raft_id, entry };
                 history.extend(out.committed.iter().cloned().map(note));
             }
-            self.take_committed(std::mem::take(&mut out.committed));
-            self.give_to_executor(now, shell);
+            self.take_committed(now, std::mem::take(&mut out.committed));
             shell.let_executors_run();
         }
         if let Some(serving) = out.serving.take() {
@@ -687,7 +589,7 @@ impl Group {
         out.membership = None;
     }
 
-    fn take_committed(&mut self, committed: Vec<Committed>) {
+    fn take_committed(&mut self, now: Duration, committed: Vec<Committed>) {
         let last = committed.last().map_or(LogIndex(0), |entry| entry.index);
         if !self.awaited.is_empty() {
             for entry in &committed {
@@ -695,11 +597,6 @@ impl Group {
             }
         }
         self.sync_points.note_committed(&committed);
-        for (place, at) in decisions_in(&committed) {
-            if let Some(first) = place.backlog_from() {
-                self.handle.shared.backlog.decide(first, at);
-            }
-        }
         while self.in_flight.front().is_some_and(|(index, _)| *index <= last) {
             self.in_flight.pop_front();
         }
@@ -707,16 +604,12 @@ impl Group {
         if self.serves {
             self.handle.shared.commit_queue.commit(last);
         }
-        self.trail.add(committed);
-    }
-
-    fn give_to_executor(&mut self, now: Duration, shell: &Shell) {
-        let committed = self.trail.take();
-        let Some(last) = committed.last() else { return };
-        self.given_to_executor = last.index;
-        self.note_decisions(now, shell, &committed);
+        self.given_to_executor = last;
         let bytes = committed.iter().map(|entry| entry.data.len()).sum();
-        self.arrears.add(now, last.index, bytes, self.handle.shared.applied_index());
+        // A stalled executor drops them.
+        if self.handle.shared.stall().is_none() {
+            self.arrears.add(now, last, bytes, self.handle.shared.applied_index());
+        }
         self.unapplied = (self.unapplied.0 + committed.len(), self.unapplied.1 + bytes);
         self.handle.executor.send_quietly(ToExecutor::Committed(committed));
         let (entries, bytes) = self.unapplied;
@@ -741,7 +634,6 @@ impl Group {
         let lost = self.leads && (!leads || role.term != self.term);
         self.term = role.term;
         self.scrubs.follow(clock::monotonic(), role.leader != RaftId(0));
-        self.handle.shared.backlog.lose_leader();
         self.handle.shared.another_loads.store(false, Ordering::Relaxed);
         self.handle.shared.publish_role(leads, role.term, leader);
         shell.let_executors_run();
@@ -750,12 +642,6 @@ impl Group {
         }
         if leads != self.leads {
             tracing::info!(%shard, term = %role.term, leads, %leader, "role changed");
-        }
-        if let Some(mark) = self.handle.shared.mark.get()
-            && leads
-            && (!self.leads || lost)
-        {
-            mark.lead(role.term);
         }
         self.leads = leads;
         self.publish_status();
@@ -813,7 +699,7 @@ impl Group {
         let payload = self.not_primary();
         self.handle.shared.commit_queue.close(payload);
         let status = AnswerStatus::NotPrimary;
-        let proposed = self.in_flight.drain(..).map(|(_, entry)| entry).chain(self.stuck.take());
+        let proposed = self.in_flight.drain(..).map(|(_, entry)| entry);
         let proposed = proposed.chain(self.executing.end());
         for entry in proposed {
             answer_chunk(&mut shell.replies, &entry[BATCH_HEADER_LEN..], status, &payload);
@@ -826,7 +712,6 @@ impl Group {
     /// The replica leaves this thread.
     pub(crate) fn close(&mut self, shell: &mut Shell) {
         self.lose_leadership(shell);
-        self.handle.shared.backlog.lose_leader();
         self.handle.shared.publish_role(false, self.term, NodeId(0));
         self.handle.executor.send(ToExecutor::RoleChanged);
         self.handle.executor.send(ToExecutor::Stop);

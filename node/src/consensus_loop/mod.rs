@@ -10,18 +10,15 @@ mod arrears;
 mod catch_up;
 mod group;
 mod heirs;
-mod impasse;
 mod log_index;
 mod pacing;
 mod proposal;
 mod room;
 mod scrubs;
 mod shard_clock;
-mod trail;
 
 pub(crate) use arrears::Arrears;
 pub(crate) use group::{Group, recovery_of};
-pub(crate) use trail::Trail;
 
 use crate::links::Replies;
 use crate::loops::Told;
@@ -34,7 +31,7 @@ use holdfast_consensus::{LogWrite, Outputs};
 use holdfast_platform::ticks::{BEAT, Ticks};
 use holdfast_platform::{clock, faults};
 use holdfast_proto::ids::{NodeId, RaftId, ShardId, Term};
-use holdfast_proto::level::LEVEL_MIN;
+use holdfast_proto::level::EXECUTE_FIRST;
 use holdfast_proto::ranges::Ranges;
 use holdfast_proto::v1;
 use smallvec::SmallVec;
@@ -112,7 +109,7 @@ impl Shell {
             events,
             replies: Replies::default(),
             places: BTreeMap::new(),
-            level: LEVEL_MIN,
+            level: EXECUTE_FIRST,
             has_rules: false,
             #[cfg(feature = "simulation")]
             executors: None,
@@ -364,12 +361,6 @@ impl ConsensusLoop {
         self.shell.committed.replace(Vec::new()).unwrap_or_default()
     }
 
-    /// What a group waits for, if its executor does not go on.
-    #[cfg(feature = "simulation")]
-    pub(crate) fn impasse(&self, shard: ShardId) -> Option<String> {
-        self.groups.get(&shard)?.impasse()
-    }
-
     #[cfg(feature = "simulation")]
     pub(crate) fn replica(&self, shard: ShardId) -> Option<&holdfast_consensus::Replica> {
         self.groups.get(&shard).map(|group| &group.replica)
@@ -398,7 +389,7 @@ impl ConsensusLoop {
         self.retired = group::retired(topology);
         self.shell.has_rules = holdfast_proto::placement::text_in(topology).is_some();
         let level = u16::try_from(topology.level).unwrap_or(u16::MAX);
-        self.shell.level = level.clamp(LEVEL_MIN, self.shell.node.level);
+        self.shell.level = level.min(self.shell.node.level).max(EXECUTE_FIRST);
     }
 }
 

@@ -7,7 +7,6 @@ use holdfast_platform::clock;
 use holdfast_proto::frame::{BatchHeader, RecordHeader, RecordOp, flags};
 use holdfast_proto::ids::LogIndex;
 use holdfast_proto::inquiry::parse_checkpoint_request;
-use holdfast_proto::level::EXECUTE_FIRST;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
@@ -51,11 +50,7 @@ impl Executor {
             let request = (header.worker, header.tag);
             self.slowlog.observe_write(begun, body, request, answer, before.is_repeated)
         } else {
-            let now = clock::instant();
-            if self.engine.level() < EXECUTE_FIRST {
-                self.effort.note_transaction(now - begun);
-            }
-            now
+            clock::instant()
         };
         self.slot_usage.command(header.slot, body.len(), || now - begun);
         self.slot_usage.reply(header.slot, self.outcomes.buf.len() - before.replied_bytes);
@@ -72,15 +67,7 @@ impl Executor {
     ) -> Option<[u8; 16]> {
         self.duties.applied(header);
         match header.op {
-            RecordOp::Evict => {
-                self.memory.applied();
-                if is_refused {
-                    self.mark.pauses.spare(header.db, header.slot, batch.time_ms);
-                }
-            }
-            RecordOp::Expire | RecordOp::ExpireFields if is_refused => {
-                self.mark.pauses.pause_expiry(batch.time_ms);
-            }
+            RecordOp::Evict => self.memory.applied(),
             RecordOp::Audit if is_refused => self.give_up_audits(),
             RecordOp::Audit => return self.audit(body).filter(|_| !self.engine.is_stale()),
             RecordOp::Quarantine => {

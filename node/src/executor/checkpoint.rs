@@ -6,6 +6,7 @@ use super::outlet::{Outlet, SLICE_BYTES, SLICES_QUEUED_MAX};
 use super::peaks::Share;
 use crate::checkpoint_disk::{Slice, Target};
 use crate::checkpoint_files::CheckpointFile;
+use crate::marker::Saving;
 use crate::messages::{HostEvent, ToConsensus};
 use crate::trial_load::Contents;
 use holdfast_consensus::StoredState;
@@ -90,8 +91,6 @@ pub(super) struct CheckpointJob {
     wanted: bool,
     /// The latest one, until a checkpoint covers it.
     request: Option<Request>,
-    /// See [`Self::want_behind`].
-    wanted_behind: Option<LogIndex>,
     answers: Vec<Answer>,
     last_index: LogIndex,
     /// Of the one under way, or the last one.
@@ -140,7 +139,6 @@ impl CheckpointJob {
             state: State::Idle,
             wanted: false,
             request: None,
-            wanted_behind: None,
             answers: Vec::new(),
             last_index,
             begun: clock::instant(),
@@ -198,11 +196,6 @@ impl CheckpointJob {
     fn note_saved(&mut self) {
         self.last_unix_s = clock::wall_ms() / 1000;
         self.request.take_if(|request| request.index <= self.last_index);
-    }
-
-    /// This entry has set a record aside. Only the mark tells a replay so in time, and a restart of the machine takes that.
-    pub(super) fn want_behind(&mut self, decision: LogIndex) {
-        self.wanted_behind = Some(decision);
     }
 
     /// The newest file cannot be read back: it is as if it had not been taken.
@@ -401,7 +394,11 @@ impl Executor {
 
     pub(super) fn scrub(&self) {
         let (shard, job) = (self.shared.shard, &self.checkpoint);
-        if job.last_index > StoredState::GENESIS && !job.wanted && !job.is_running() && !self.lost {
+        if job.last_index > StoredState::GENESIS
+            && !job.wanted
+            && !job.is_running()
+            && !self.has_diverged()
+        {
             self.node.checkpoints.scrub(&job.folder, shard, job.last_index, self.inbox.clone());
         }
     }
@@ -409,20 +406,13 @@ impl Executor {
     /// One turn's share of checkpointing.
     pub(super) fn step_checkpoint(&mut self) {
         self.publish_want_of_room();
-        // Not at once: a further decision may follow, about what was executed here meanwhile.
-        if self.checkpoint.wanted_behind.take_if(|at| self.shared.backlog.is_certain(*at)).is_some()
-        {
-            self.checkpoint.want(None);
-        }
         if let State::Running { outlet, .. } = &self.checkpoint.state {
             outlet.end_turn();
         }
-        // Who loaded a state from before a decision that it acts by already could not tell that it does.
-        let must_wait =
-            self.is_in_doubt() || self.engine.is_stale() || self.aside.is_ahead(self.applied);
+        let must_wait = self.engine.is_stale() || self.guard.is_before_decision();
         self.shared.defers_checkpoints.store(must_wait, Ordering::Relaxed);
         match &self.checkpoint.state {
-            State::Idle if self.lost => {
+            State::Idle if self.has_diverged() => {
                 self.checkpoint.let_room_go();
                 self.shared.fails_checkpoints.store(false, Ordering::Relaxed);
             }
@@ -454,9 +444,10 @@ impl Executor {
     }
 
     fn publish_want_of_room(&mut self) {
+        let has_diverged = self.has_diverged();
         let (job, room) = (&mut self.checkpoint, &self.node.room);
         let is_clogged =
-            !self.lost && job.is_clogged(self.shared.used_memory.load(Ordering::Relaxed), room);
+            !has_diverged && job.is_clogged(self.shared.used_memory.load(Ordering::Relaxed), room);
         self.shared.is_clogged.store(is_clogged, Ordering::Relaxed);
         self.shared.room_if_remade.store(job.room_if_remade(is_clogged, room), Ordering::Relaxed);
     }
@@ -466,7 +457,7 @@ impl Executor {
         if turn < LONG_TURN {
             return;
         }
-        self.mark.turn();
+        self.marker.step();
         let until = clock::instant() + MAKE_UP_MAX.min(turn / 4);
         while let State::Running { outlet, .. } = &self.checkpoint.state
             && !outlet.hangs()
@@ -512,16 +503,16 @@ impl Executor {
             expected_len: self.checkpoint.expected_len(self.checkpoint.begun_bytes),
             earmark: Arc::clone(&self.checkpoint.earmark),
             contents: self.contents(),
-            mark: self.mark.clone(),
+            marker: self.marker.clone(),
         };
         match self.node.checkpoints.write(target, receiver, self.inbox.clone()) {
             Ok(()) => {
-                self.mark.save(true);
+                self.marker.set_saving(Saving::Serialise, true);
                 self.engine.checkpoint_begin();
                 if outlet.may_wait() {
                     self.engine.checkpoint_spill_to(outlet.clone());
                 }
-                self.mark.save(false);
+                self.marker.set_saving(Saving::Serialise, false);
                 self.checkpoint.unsaved_log_bytes += self.checkpoint.log_bytes;
                 self.checkpoint.count_anew();
                 self.checkpoint.state = State::Running { outlet, index };
@@ -532,9 +523,9 @@ impl Executor {
 
     fn take_slice(&mut self) {
         let mut bytes = Vec::with_capacity(SLICE_BYTES + SLICE_BYTES / 2);
-        self.mark.save(true);
+        self.marker.set_saving(Saving::Serialise, true);
         let step = self.engine.checkpoint_step(SLICE_BYTES, &mut bytes);
-        self.mark.save(false);
+        self.marker.set_saving(Saving::Serialise, false);
         let State::Running { outlet, index } = &mut self.checkpoint.state else { return };
         if bytes.len() > SLICES_QUEUED_MAX * SLICE_BYTES
             && outlet.may_wait()
@@ -586,7 +577,7 @@ impl Executor {
                 self.checkpoint.last_bytes = (self.checkpoint.begun_bytes, file.len_bytes);
                 self.checkpoint.too_slow = 0;
                 self.checkpoint.let_room_go();
-                self.mark.saved();
+                self.marker.note_saved();
                 self.shared.checkpoint_index.store(file.index.0, Ordering::Relaxed);
                 self.shared.counters.checkpoints.fetch_add(1, Ordering::Relaxed);
                 for answer in self.checkpoint.answers.drain(..) {

@@ -119,7 +119,6 @@ impl Executor {
         self.slot_usage.enable(clock::instant(), self.settings.cluster_slot_stats_enabled);
         self.give_up_old_reads();
         self.forget_absent_readers();
-        self.remind_of_trials();
         self.count_replicas();
         self.renew_code_room();
         self.bound_buffers();
@@ -144,7 +143,7 @@ impl Executor {
         if may_propose(self.duties.unblock) {
             self.collect_unblocks(now_ms, &mut records);
         }
-        let (pauses, shared) = (&self.mark.pauses, &self.shared);
+        let (pauses, shared) = (&self.quarantine, &self.shared);
         let is_expiry_paused = pauses.is_expiry_paused(now_ms);
         shared.expiry_paused.store(is_expiry_paused, Ordering::Relaxed);
         shared.eviction_paused.store(pauses.is_eviction_paused(now_ms), Ordering::Relaxed);

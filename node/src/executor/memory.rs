@@ -65,8 +65,6 @@ pub(super) struct MemoryLimit {
     /// What a replica has found when it was opened is not for them to suffer either, unless the log says so.
     was_overrun: bool,
     found_excess: Cell<usize>,
-    /// Bytes that the data may take for now: the limit, or what the node has room for.
-    ceiling: Cell<usize>,
 }
 
 impl MemoryLimit {
@@ -87,7 +85,7 @@ impl MemoryLimit {
         };
         let max = Some(settings.maxmemory).filter(|&bytes| bytes > 0);
         let max = max.map(|bytes| (bytes / shards.max(1)) as usize);
-        Self { max, shards, eviction, ceiling: Cell::new(max.unwrap_or(0)), ..Self::default() }
+        Self { max, shards, eviction, ..Self::default() }
     }
 
     pub(super) fn shards(&self) -> u64 {
@@ -156,10 +154,6 @@ impl MemoryLimit {
         self.max.unwrap_or(0) as u64
     }
 
-    pub(super) fn ceiling(&self) -> usize {
-        self.ceiling.get()
-    }
-
     /// An Evict record was applied, or may be lost with the leadership.
     pub(super) fn applied(&mut self) {
         self.proposed = None;
@@ -186,7 +180,6 @@ impl Executor {
         self.engine.set_eviction(self.memory.eviction);
         self.engine.report_scripts_to(Arc::clone(&self.shared.script));
         self.engine.serve_in(Some(Arc::new(super::server::Node(Arc::clone(&self.node)))));
-        self.engine.heed(Arc::clone(&self.shared.overdue));
         self.bound_buffers();
     }
 
@@ -211,7 +204,6 @@ impl Executor {
         let grow_to = self.memory.max.map_or(0, |max| {
             let borne =
                 growth_bytes_max().min(self.shared.followers_memory.load(Ordering::Relaxed));
-            self.memory.ceiling.set(max.min(used.saturating_add(borne as usize)));
             let is_overrun = self.memory.is_overrun(excess, nearness(), self.shared.is_serving())
                 || self.memory.is_flooded(of_clients, OVERRUN);
             if is_overrun {
@@ -280,8 +272,7 @@ impl Executor {
         let mut victims = Vec::new();
         let hurry = if excess > self.memory.max.unwrap_or(0) / HURRY { HURRY } else { 1 };
         let count = hurry * SAMPLES_MAX / self.memory.eviction.samples.clamp(5, 64) as usize;
-        let spared = self.mark.pauses.spared(now_ms);
-        let is_spared = |db, slot| spared.contains(db, slot);
+        let is_spared = |db, slot| self.quarantine.spares(db, slot, now_ms);
         let freed = self.engine.choose_victims(now_ms, wanted, count, is_spared, &mut victims);
         // Nothing may go: as without eviction.
         self.shared.set_out_of_memory(freed == 0);

@@ -4,9 +4,7 @@
 //! waits). On a follower it applies committed batches. Everything it is told comes through one mailbox; answers leave
 //! once per turn. A few cheap commands are executed by the thread that brings them ([`running`]).
 
-mod aside;
 mod audit;
-mod backlog;
 mod bookkeeping;
 mod checkpoint;
 mod duties;
@@ -14,9 +12,9 @@ mod holds;
 mod info;
 mod memory;
 mod moves;
-mod one_by_one;
 mod outlet;
 mod peaks;
+mod poison;
 mod primary;
 mod publish;
 mod quarantine;
@@ -27,44 +25,37 @@ mod running;
 mod server;
 mod slot_usage;
 mod slowlog;
-mod swelling;
 mod tracking;
-mod trials;
 
 use crate::allocator::bursts::BURST_BYTES;
-use crate::allocator::{GROWTH_BYTES, grow_ahead, spill, surges, trim};
+use crate::allocator::{GROWTH_BYTES, grow_ahead, surges, trim};
 use crate::core::hosting;
 use crate::links::{self, Replies};
 use crate::loops::Told;
 use crate::mailbox::Mailbox;
-use crate::mark::{Mark, Place};
+use crate::marker::{Marker, Position};
 use crate::messages::{HostEvent, ToConsensus, ToExecutor};
-use crate::shard_shared::ShardShared;
+use crate::shard_shared::{ShardShared, Stall};
 use crate::shared::NodeShared;
-use aside::{Aside, Kept, Treatment};
 use audit::Audits;
-use backlog::Effort;
 use checkpoint::CheckpointJob;
 use duties::Duties;
 use holdfast_consensus::{Committed, EntryKind, StoredState};
-use holdfast_engine::{Engine, EngineConfig, EngineLimits, Lookahead, Outcomes, Watched};
+use holdfast_engine::{Engine, EngineConfig, EngineLimits, Lookahead, Outcomes, Watched, replay};
 use holdfast_platform::clock;
 use holdfast_platform::faults::{self, Point};
 use holdfast_proto::events::EventClasses;
-use holdfast_proto::frame::{
-    BATCH_HEADER_LEN, BatchHeader, RECORD_HEADER_LEN, RecordHeader, RecordOp, is_executed,
-    sets_aside,
-};
+use holdfast_proto::frame::{BATCH_HEADER_LEN, RecordHeader, RecordOp};
 use holdfast_proto::glob::Allowance;
 use holdfast_proto::ids::{LogIndex, WorkerId};
-use holdfast_proto::level::{LEVEL_MIN, describe_unknown};
+use holdfast_proto::level::{EXECUTE_FIRST, describe_unknown};
 use holdfast_proto::parameters::ClusterSettings;
 use holdfast_proto::v1;
 use holds::Holds;
 use memory::MemoryLimit;
 use moves::Moves;
-use one_by_one::{OwnTurn, Replay};
 use peaks::Peaks;
+use poison::{Guard, Treatment};
 use primary::Ahead;
 use quarantine::Quarantine;
 use reads::Reads;
@@ -77,9 +68,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
-use swelling::Swelling;
 use tracking::Tracked;
-use trials::Trials;
 
 /// Executors run scripts, whose values nest deeper than the default of 2 MiB is meant for.
 pub(crate) const EXECUTOR_STACK_BYTES: usize = 8 * 1024 * 1024;
@@ -100,8 +89,6 @@ pub(crate) struct Start {
     pub(crate) engine: Engine,
     /// The index of the state in `engine`.
     pub(crate) applied: LogIndex,
-    /// The last entry on the disk, committed or not.
-    pub(crate) log_end: LogIndex,
     pub(crate) folder: PathBuf,
     pub(crate) spec: Arc<v1::ClusterSpec>,
 }
@@ -118,24 +105,16 @@ pub(crate) struct Executor {
     awaiting_commit: Vec<ToExecutor>,
     repair: Repair,
     quarantine: Quarantine,
-    mark: Mark,
-    aside: Aside,
-    effort: Effort,
-    replay: Option<Replay>,
-    own_turn: Option<OwnTurn>,
-    /// While it stands still before an entry.
-    kept: Option<Kept>,
-    /// The state is not what the log says, and does not change any more.
-    lost: bool,
-    /// It has stopped within a record: nothing may look at the state any more.
-    torn: bool,
+    marker: Marker,
+    guard: Guard,
+    /// Another thread takes this turn, and may hold the consensus loop.
+    is_inline: bool,
     /// Whether answers go out: the role as of the last [`ToExecutor::RoleChanged`] or batch.
     primary: bool,
     replies: Replies,
     outcomes: Outcomes,
     reads: Reads,
     holds: Holds,
-    trials: Trials,
     moves: Moves,
     duties: Duties,
     audits: Audits,
@@ -145,7 +124,6 @@ pub(crate) struct Executor {
     checkpoint: CheckpointJob,
     peaks: Peaks,
     repack: Repack,
-    swelling: Swelling,
     settings: ClusterSettings,
     /// `notify-keyspace-events`, as far as anybody can hear of them.
     events: EventClasses,
@@ -156,8 +134,6 @@ pub(crate) struct Executor {
     /// For subscribers' patterns, until the next duties.
     matching: Allowance,
     pile: publish::Pile,
-    /// See [`Mark::hurried_until`].
-    hurried_until: LogIndex,
     /// What the engine reports.
     watched: Watched,
     stopped: bool,
@@ -165,12 +141,11 @@ pub(crate) struct Executor {
 
 impl Executor {
     pub(crate) fn new(start: Start) -> Self {
-        let Start { node, shared, inbox, engine, applied, log_end, folder, spec } = start;
-        let mark = node.checkpoints.mark(&folder, shared.raft_id, applied);
-        shared.publish_reached(mark.reached());
-        shared.mark.get_or_init(|| mark.clone());
+        let Start { node, shared, inbox, engine, applied, folder, spec } = start;
+        let marker = node.checkpoints.marker(&folder, shared.raft_id);
+        shared.marker.get_or_init(|| marker.clone());
         let mut quarantine = Quarantine::default();
-        if let Some(id) = mark.take_poison() {
+        if let Some(id) = marker.take_poison_request() {
             quarantine.add(id, clock::wall_ms().saturating_add_signed(-engine.clock_ahead_ms()));
         }
         let mut executor = Self {
@@ -182,18 +157,12 @@ impl Executor {
             checkpoint: CheckpointJob::new(
                 folder,
                 applied,
-                mark.failed_saves(),
+                marker.failed_saves(),
                 Arc::clone(&node.room),
             ),
-            aside: Self::open_mark(&mark, applied),
-            effort: Effort::new(log_end),
-            replay: Some(Replay::new(log_end)),
-            own_turn: None,
-            hurried_until: mark.hurried_until(applied, log_end),
-            mark,
-            kept: None,
-            lost: false,
-            torn: false,
+            guard: Guard::new(marker.clone()),
+            marker,
+            is_inline: false,
             node,
             shared,
             inbox,
@@ -204,14 +173,12 @@ impl Executor {
             outcomes: Outcomes::new(),
             reads: Reads::default(),
             holds: Holds::default(),
-            trials: Trials::default(),
             moves: Moves::default(),
             duties: Duties::default(),
             audits: Audits::default(),
             memory: MemoryLimit::default(),
             peaks: Peaks::default(),
             repack: Repack::default(),
-            swelling: Swelling::default(),
             slowlog: Slowlog::default(),
             slot_usage: SlotUsage::default(),
             settings: ClusterSettings::default(),
@@ -234,17 +201,11 @@ impl Executor {
     pub(crate) fn turn(&mut self, inputs: &mut Vec<ToExecutor>, next_duty: &mut Instant) {
         self.bound_replies(self.primary);
         surges::take_part(&self.shared, self.uncounted_surge_bytes());
-        self.mark.turn();
-        self.effort.begin_turn();
+        self.marker.step();
         let begun = self.checkpoint.is_running().then(clock::instant);
         self.reads.begin_turn();
         self.replies.refresh(&self.node.links);
         let told = !inputs.is_empty();
-        for input in &*inputs {
-            if let ToExecutor::Committed(entries) = input {
-                self.look_ahead(entries);
-            }
-        }
         for input in inputs.drain(..) {
             if self.holds.is_active() {
                 self.handle_held(input);
@@ -254,14 +215,7 @@ impl Executor {
         }
         self.expire_holds();
         self.execute_next();
-        self.end_own_turn();
         surges::hand_on();
-        if self.torn {
-            // No message leaves: its record may be refused with the one that was broken off. Proxies ask the next primary again.
-            return;
-        }
-        self.effort.end_turn();
-        self.settle();
         let now = clock::instant();
         if told {
             *next_duty = (*next_duty).min(now + DUTY_PERIOD);
@@ -288,12 +242,9 @@ impl Executor {
             self.make_up_for(clock::since(begun));
         }
         self.engine.collect_garbage();
-        self.try_script();
         self.look_at_waste();
         if was_draining {
-            self.effort.begin_turn();
             self.execute_next();
-            self.effort.end_turn();
         }
     }
 
@@ -322,20 +273,13 @@ impl Executor {
         let expires = self.shared.counters.expires.load(Ordering::Relaxed);
         let has_duties = self.primary && (expires > 0 || self.memory.is_evicting())
             || self.checkpoint.is_requested();
-        self.reads.parked() == 0
-            && self.trials.is_empty()
-            && !has_duties
-            && !self.repair.is_active()
+        self.reads.parked() == 0 && !has_duties && !self.repair.is_active()
     }
 
     /// When the next turn is due if nothing comes before.
     pub(crate) fn deadline(&self, next_duty: Instant) -> Instant {
         let now = clock::instant();
-        if self.trials.is_running() {
-            return now;
-        }
         let next_duty = self.holds.deadline().map_or(next_duty, |end| end.min(next_duty));
-        let next_duty = self.own_turn.as_ref().map_or(next_duty, |it| it.idle_until.min(next_duty));
         if let Some(wait) =
             self.checkpoint.wait().or_else(|| self.engine.has_garbage().then_some(GARBAGE_PAUSE))
         {
@@ -372,7 +316,8 @@ impl Executor {
             body_len: body.len() as u32,
         };
         let (level, time_ms) = (self.engine.level(), self.engine.time_ms());
-        let batch = BatchHeader { level, count: 1, time_ms, seed: 0, grow_to: 0 };
+        let batch =
+            holdfast_proto::frame::BatchHeader { level, count: 1, time_ms, seed: 0, grow_to: 0 };
         self.engine.apply(&batch, 0, &header, &body, &mut self.outcomes);
         self.outcomes.clear();
     }
@@ -380,7 +325,7 @@ impl Executor {
     /// What it is doing has ended the process.
     #[cfg(feature = "simulation")]
     pub(crate) fn blame(&self) {
-        self.mark.blame();
+        self.marker.blame();
     }
 
     #[cfg(feature = "simulation")]
@@ -401,9 +346,6 @@ impl Executor {
     }
 
     fn handle(&mut self, input: ToExecutor) {
-        if self.torn {
-            return;
-        }
         let hands_out_state = match &input {
             ToExecutor::MoveSlots(step, _) => moves::is_fetch(step) && self.shared.is_serving(),
             input => matches!(input, ToExecutor::Digest(_)),
@@ -416,7 +358,6 @@ impl Executor {
             ToExecutor::Execute(requests) => self.ahead.next = Some(requests),
             ToExecutor::Repair(from, message) => self.take_repair_message(from, message),
             ToExecutor::Reads(batch) => self.take_reads(batch),
-            ToExecutor::LongScript(record) => self.take_long_script(record),
             ToExecutor::MoveSlots(step, asker) => self.take_move_step(&step, asker),
             ToExecutor::ReadPoint { token, index } => self.take_read_point(token, index),
             ToExecutor::Confirm(answer) => self.confirm(answer),
@@ -425,10 +366,7 @@ impl Executor {
             ToExecutor::Checkpoint(answer) => self.checkpoint.want(answer),
             ToExecutor::CheckpointEnded(result) => self.end_checkpoint(result),
             ToExecutor::CheckpointUnloadable(why) => self.end_unloadable_checkpoint(why),
-            ToExecutor::CheckpointDamaged(index) => {
-                self.effort.trust_what_was_found();
-                self.checkpoint.damaged(index);
-            }
+            ToExecutor::CheckpointDamaged(index) => self.checkpoint.damaged(index),
             ToExecutor::CheckpointGone(index) => self.checkpoint.gone(index),
             ToExecutor::Scrub => self.scrub(),
             ToExecutor::ReadsFailed(tokens) => self.refuse_rounds(&tokens),
@@ -448,31 +386,30 @@ impl Executor {
             self.watch_for_others();
         }
         // More may have come in the turn in which it stopped, and is not what follows on its state.
-        if self.lost || self.stopped {
+        if self.stopped {
+            return;
+        }
+        self.guard.look_ahead(&entries);
+        if let Some(stall) = self.shared.stall() {
+            if !stall.has_diverged
+                && self.guard.treatment(stall.position.index) != Treatment::Stall(stall.position)
+            {
+                self.reload("its poison record is skipped");
+            }
             return;
         }
         let begun = clock::instant();
-        let entries = self.repair.admit(entries);
-        let mut entries = self.take_up(entries).into_iter();
+        let mut entries = self.repair.admit(entries).into_iter();
         while let Some(entry) = entries.next() {
             if entry.index <= self.applied {
                 continue;
             }
             let used_before = self.engine.has_garbage().then(|| self.engine.memory_used());
             self.ahead.recovery = entry.recovery;
-            match self.aside.treatment_of(&entry) {
-                _ if self.take_own_entry(&entry) => {}
-                Treatment::Plain => self.apply_entry(&entry, Treatment::Plain),
-                Treatment::Not(place) => {
-                    self.stand_still(place, entry, entries);
-                    break;
-                }
-                treatment => self.apply_with_care(&entry, treatment),
-            }
-            self.let_other_shards_go(entry.index);
-            if self.stopped || self.lost {
+            if !self.take_own_entry(&entry) && !self.apply_guarded(&entry) {
                 return;
             }
+
             self.applied = entry.index;
             self.install_patch_if_due();
             if surges::is_counting() {
@@ -489,7 +426,7 @@ impl Executor {
             if entries.len() > 0 {
                 self.publish_memory();
                 self.look_for_passed_excess();
-                if self.effort.is_in_turn() {
+                if !self.is_inline {
                     self.look_at_waste();
                 }
                 if self.stopped {
@@ -522,147 +459,139 @@ impl Executor {
         }
     }
 
-    fn apply_entry(&mut self, entry: &Committed, treatment: Treatment) {
+    /// Applies an entry unless it is poison. Returns whether the replica goes on.
+    fn apply_guarded(&mut self, entry: &Committed) -> bool {
+        if let Some(skip) = poison::skip_in(entry) {
+            if self.guard.reach(skip) {
+                // Only the marker tells a replay of the decision in time, and a reboot loses that.
+                self.checkpoint.want(None);
+                return true;
+            }
+            match self.checkpoint.last_index() < skip.position.index {
+                true => self.reload("it has applied a record that is skipped"),
+                false => self.stall(Stall { position: skip.position, has_diverged: true }),
+            }
+            return false;
+        }
+        let skipped = match self.guard.treatment(entry.index) {
+            Treatment::Apply => None,
+            Treatment::Skip(record) => {
+                self.guard.note_skipped(entry.index);
+                Some(record)
+            }
+            Treatment::Stall(position) => {
+                self.stall(Stall { position, has_diverged: false });
+                return false;
+            }
+        };
+        if self.marker.is_suspect(entry.index) {
+            let (node, marker) = (Arc::clone(&self.node), self.marker.clone());
+            let _alone = crate::lock::lock(&node.suspect);
+            marker.try_suspect(|| self.apply_entry(entry, skipped));
+        } else {
+            self.apply_entry(entry, skipped);
+        }
+        self.marker.set_applying(None);
+        !self.stopped
+    }
+
+    #[cold]
+    fn stall(&mut self, stall: Stall) {
+        tracing::error!(shard = %self.shared.shard, ?stall, "apply is stalled at a poison entry");
+        if stall.has_diverged {
+            self.checkpoint.abort(&mut self.engine);
+        }
+        self.publish();
+        self.shared.publish_stall(Some(stall));
+        let (shard, index) = (self.shared.shard, self.applied);
+        self.node.consensus.send(ToConsensus::Applied { shard, index });
+    }
+
+    fn has_diverged(&self) -> bool {
+        self.shared.stall().is_some_and(|stall| stall.has_diverged)
+    }
+
+    /// `skipped`: as in [`Treatment::Skip`].
+    fn apply_entry(&mut self, entry: &Committed, skipped: Option<u32>) {
         if entry.kind != EntryKind::Normal {
             return;
         }
-        if sets_aside(&entry.data) {
-            return self.heed(entry);
-        }
-        let is_awaited = self.primary && entry.term == self.shared.term();
-        self.wait_for_other_shards(&entry.data, is_awaited);
-        self.note_length(entry);
-        let reached = self.shared.begin_entry(entry.index);
-        self.shared.applied_term.store(entry.term.0, Ordering::Relaxed);
-        self.mark.enter(entry.index, reached);
-        let is_late =
-            !is_awaited && self.effort.is_far_behind(entry.index, || self.shared.last_index());
-        self.shared.overdue.hurry(is_late || entry.index <= self.hurried_until);
-        let Ok(batch) = BatchHeader::decode(&entry.data) else {
-            return self.stop_at(entry.index, "its header is not understood");
+        let index = entry.index;
+        let Ok((batch, records)) = replay::records(index.0, &entry.data) else {
+            return self.stop_at(index, "its header is not understood");
         };
-        if !(LEVEL_MIN..=self.node.level).contains(&batch.level) {
-            let why = format!("it has {}", describe_unknown(batch.level));
-            return self.stop_at(entry.index, &why);
+        if !(EXECUTE_FIRST..=self.node.level).contains(&batch.level) {
+            return self.stop_at(index, &format!("it has {}", describe_unknown(batch.level)));
         }
+        self.note_length(entry);
+        self.marker.set_input_bytes(entry.data.len());
         self.replies.moment_ms = batch.time_ms.saturating_add_signed(self.engine.clock_ahead_ms());
-        let mut at = BATCH_HEADER_LEN;
-        let (mut ordinal, mut audited) = (0, None);
-        let is_in_rest = self.aside.is_in_rest(entry.index);
-        let entered = clock::instant();
-        let mut clock = entered;
-        self.peaks.begin_entry(entered, &self.engine);
-        let is_open = |index| self.shared.backlog.is_open(index);
-        let long_from = self.effort.begin_entry(entered, entry.index, is_open);
-        // Whether another process has answered it is often not known here.
-        let may_spill = !is_awaited && long_from.is_some();
-        // What a primary has executed may have been answered: nothing of it is deferred or aborted.
-        let long_from = long_from.filter(|_| !is_executed(&entry.data));
-        // A thread that must not wait may hold the consensus loop, which could decide nothing.
-        let goes_first = self.primary && long_from.is_some();
-        let may_swell = self.bound_swelling(entry.term, goes_first);
-        spill::begin_entry();
-        self.bound_replies(is_awaited);
+        self.bound_replies(false);
         self.memory.note_entry(batch.grow_to);
-        let mut lookahead = Lookahead::of_entry(&self.engine, &entry.data[at..]);
-        for position in 0..batch.count {
+        let (begun, mut ordinal, mut audit) = (clock::instant(), 0, None);
+        let mut clock = begun;
+        self.peaks.begin_entry(begun, &self.engine);
+        let mut lookahead = Lookahead::of_entry(&self.engine, &entry.data[BATCH_HEADER_LEN..]);
+        for record in records {
+            let Ok(replay::Record { number, header, body }) = record else {
+                return self.stop_at(index, "a record in it is not understood");
+            };
             lookahead.advance(&self.engine);
-            let Ok(header) = RecordHeader::decode(&entry.data[at..]) else {
-                return self.stop_at(entry.index, "a record in it is not understood");
-            };
-            at += RECORD_HEADER_LEN;
-            let end = at + header.body_len as usize;
-            let Some(body) = entry.data.get(at..end) else {
-                return self.stop_at(entry.index, "a record in it is not whole");
-            };
-            at = end;
-            let place = Place { index: entry.index, record: position };
-            self.mark.record(position);
-            let is_long = long_from.is_some_and(|from| clock >= from) && header.is_command();
-            if is_long {
-                self.look_up(place);
-                clock = clock::instant();
-            }
-            if !is_awaited {
-                self.wait_for_code_room(header.op, body);
-            }
-            if may_swell && header.is_command() {
-                self.look_at_swelling(clock, place);
-            }
+            let position = Position { index, record: number };
+            self.marker.set_applying(Some(position));
             let before = self.before_record(&header);
-            if treatment.refuses(position) {
-                self.refuse(&batch, place, &header, body);
-            } else if is_in_rest && header.worker != WorkerId::SHARD {
-                self.refuse_with_rest(&batch, &header);
-            } else if self.aside.is_put_off(place) && header.is_command() {
-                self.engine.put_off_with_backlog(&batch, position, &header, &mut self.outcomes);
+            let is_skipped = skipped.is_some_and(|it| it == number || it == Position::ALL);
+            if is_skipped {
+                let error = quarantine::error_for(&header);
+                self.engine.refuse(&batch, &header, error, &mut self.outcomes);
+                self.report_quarantined(position, &header, body);
             } else {
-                let mut tears = false;
-                let mut execute = || {
-                    // Effects quote what their script has computed; a fault is about what a client has sent.
-                    tears = header.op != RecordOp::Effects
-                        && faults::strike(body, || {
-                            let next = self.engine.lane_next(header.slot, header.worker);
-                            next.unwrap_or(1) == header.seq
-                                || matches!(header.op, RecordOp::Expire | RecordOp::Evict)
-                        });
-                    let out = &mut self.outcomes;
-                    let apply = || self.engine.apply(&batch, position, &header, body, out);
-                    surges::count(|| spill::allow(may_spill, apply));
-                };
-                let is_attempt = goes_first && header.is_command();
-                self.effort.spend_on(is_long, || match is_attempt {
-                    true => self.shared.attempt.make(execute),
-                    false => execute(),
-                });
-                if tears || self.engine.is_torn() {
-                    return self.break_off(place, is_attempt);
+                // Effects quote what their script has computed; a fault is about what a client has sent.
+                if header.op != RecordOp::Effects {
+                    strike(&self.engine, &header, body);
                 }
+                surges::count(|| {
+                    self.engine.apply(&batch, number, &header, body, &mut self.outcomes)
+                });
             }
             self.deliver_nested_calls(header.worker);
             if !self.outcomes.effects.is_empty() {
                 self.deliver_effects(entry.place(), &mut ordinal, &header);
             }
-            self.end_surge(is_awaited);
+            self.end_surge(false);
             if header.worker == WorkerId::SHARD {
-                let is_refused = treatment.refuses(position);
-                audited = self.after_own_record(&batch, &header, body, is_refused).or(audited);
+                audit = self.after_own_record(&batch, &header, body, is_skipped).or(audit);
             } else {
-                clock = self.after_request(entry.index, &header, body, before, clock);
+                clock = self.after_request(index, &header, body, before, clock);
             }
         }
-        if let Some(digest) = audited {
-            self.shared.publish_audit(entry.index, digest);
+        if let Some(digest) = audit {
+            self.shared.publish_audit(index, digest);
         }
-        self.engine.bound_swelling(None);
-        self.effort.end_entry(clock - entered);
-        if self.peaks.end_entry(clock - entered, &self.engine) {
+        if self.peaks.end_entry(clock - begun, &self.engine) {
             self.checkpoint.note_peak();
         }
-        let has_spilled = spill::end_entry();
-        if has_spilled {
-            self.end_unless_data_fit(entry.index);
-        }
-        if long_from.is_some_and(|from| clock >= from) {
-            self.doubt(entry.index);
-        }
-        // What ends the process from here on is no record's fault alone; and some may be answered.
-        self.mark.record(Place::ALL);
-        self.mark.reach(reached.max(entry.index));
         self.slowlog.note_ends(&self.outcomes.completions);
         self.answer_move_steps();
         self.answer_outcomes();
-        self.end_surge(is_awaited);
         self.ask_for_slow_clients();
-        self.mark.leave(entry.index);
-        if has_spilled {
-            self.note_spill(entry.index);
-        }
         self.count_entry(batch.count, entry);
     }
 
+    #[cold]
+    fn report_quarantined(&self, position: Position, header: &RecordHeader, body: &[u8]) {
+        let (shard, text) = (self.shared.shard, quarantine::describe(header, body));
+        let record = bytes::Bytes::copy_from_slice(body);
+        self.node.consensus.send(ToConsensus::Tell(HostEvent::Quarantined {
+            shard,
+            position,
+            text,
+            record,
+        }));
+    }
+
     fn answer_outcomes(&mut self) {
-        if self.primary && !self.outcomes.completions.is_empty() && self.shared.may_answer() {
+        if self.primary && !self.outcomes.completions.is_empty() && self.shared.is_serving() {
             self.replies.answer_all(&mut self.outcomes);
         }
         self.outcomes.clear();
@@ -673,7 +602,7 @@ impl Executor {
     /// other replicas go on.
     fn stop_at(&mut self, index: LogIndex, why: &str) {
         self.stopped = true;
-        self.mark.leave(index);
+
         let (shard, raft_id) = (self.shared.shard, self.shared.raft_id);
         let reason = format!("log entry {index} cannot be applied: {why}");
         let told = hosting::Input::Unreadable { shard, raft_id, reason };
@@ -705,7 +634,6 @@ impl Executor {
         self.note_role();
         if !self.primary {
             self.refuse_parked();
-            self.refuse_trials();
             self.refuse_move_steps();
             self.duties.forget_proposals();
             self.memory.applied();
@@ -728,7 +656,8 @@ impl Executor {
         }
         self.shared.loads.store(false, Ordering::Relaxed);
         self.applied = index;
-        self.forget_before(index);
+        self.guard.reset();
+        self.shared.publish_stall(None);
         self.forget_batches();
         self.end_repair();
         self.checkpoint.restored(index);
@@ -827,4 +756,13 @@ impl Executor {
         shared.counters.slow.store(self.slowlog.total(), Ordering::Relaxed);
         shared.counters.parked.store(self.reads.parked() as u64, Ordering::Relaxed);
     }
+}
+
+/// Crashes if a test has made this record poison, unless it is a duplicate.
+#[inline]
+fn strike(engine: &Engine, header: &RecordHeader, body: &[u8]) {
+    faults::strike(body, || {
+        engine.lane_next(header.slot, header.worker).unwrap_or(1) == header.seq
+            || matches!(header.op, RecordOp::Expire | RecordOp::Evict)
+    });
 }

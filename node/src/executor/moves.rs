@@ -24,7 +24,7 @@ pub(super) struct Moves {
 
 impl Executor {
     pub(super) fn take_move_step(&mut self, step: &v1::MoveStep, asker: OrderAsker) {
-        if !self.shared.is_serving() || self.lost || self.engine.is_stale() {
+        if !self.shared.is_serving() || self.engine.is_stale() {
             return refuse(asker);
         }
         let result = match &step.action {
@@ -75,7 +75,7 @@ impl Executor {
     pub(super) fn answer_move_steps(&mut self) {
         for (tag, result) in self.outcomes.steps.drain(..) {
             match self.moves.asked.remove(&tag) {
-                Some(asker) if self.shared.may_answer() => {
+                Some(asker) if self.shared.is_serving() => {
                     answer(asker, result.map(|()| v1::OrderReply::default()))
                 }
                 Some(asker) => refuse(asker),

@@ -91,12 +91,6 @@ impl Share {
         used.saturating_sub(self.bytes) / self.slack_bytes.max(1)
     }
 
-    /// Unless `maxmemory` has kept each shard to its share, one may have had all that the others did not use.
-    fn in_replay(self, of_maxmemory: Option<usize>, least: u64) -> Self {
-        let is_kept = of_maxmemory.is_some_and(|bytes| bytes as u64 == self.bytes);
-        Self { bytes: if is_kept { self.bytes } else { self.bytes.min(least) }, ..self }
-    }
-
     /// Whether the node could not bear it if all its shards went back from `now` to `then` at once. Half of the excess
     /// must be gone: data that drain for long would be written again and again.
     pub(super) fn has_passed(self, then: u64, now: u64) -> bool {
@@ -106,13 +100,6 @@ impl Share {
 }
 
 impl Executor {
-    /// By more than the node could bear of all its shards at once. `least`: what its data have taken in this replay.
-    pub(super) fn is_beyond_share(&self, least: u64) -> bool {
-        let used = self.engine.memory_used() as u64;
-        self.share()
-            .is_some_and(|share| share.in_replay(self.memory.max(), least).has_passed(used, 0))
-    }
-
     /// A long entry is held up to three times whenever the log is copied or sent, and the data may have grown by then. So it
     /// leaves the log as soon as a checkpoint has it.
     #[inline]
@@ -165,13 +152,6 @@ mod tests {
     fn a_shard_has_a_share_whatever_maxmemory_is() {
         let shares = [None, Some(10), Some(80), Some(1000)].map(|max| share_bytes(max, 100));
         assert_eq!(shares, [60, 10, 80, 60].map(Some));
-    }
-
-    #[test]
-    fn without_maxmemory_all_that_a_replay_adds_may_be_an_excess() {
-        let share = Share { bytes: 100, slack_bytes: 10 };
-        let is_beyond = |max| share.in_replay(max, 5).has_passed(25, 0);
-        assert_eq!([None, Some(1000), Some(100)].map(is_beyond), [true, true, false]);
     }
 
     #[test]

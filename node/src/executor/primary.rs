@@ -5,18 +5,18 @@
 //! else until that entry is back. A batch whose entry is committed needs no applying. If another entry is committed in
 //! its place, the state is [repaired](super::repair).
 
-use super::Executor;
+use super::{Executor, quarantine};
 use crate::allocator::{growth_bytes_max, surges};
 use crate::links::Ticket;
 use crate::lock::lock;
 use crate::loops::Told;
-use crate::mark::Place;
+use crate::marker::Position;
 use crate::messages::{Requests, ToConsensus};
 use bytes::Bytes;
 use holdfast_consensus::{Committed, EntryKind};
-use holdfast_engine::{Allowance, Execution, Lookahead, MoveError, may_run_script, replay};
-use holdfast_platform::{clock, faults};
-use holdfast_proto::frame::{BATCH_HEADER_LEN, BatchHeader, RecordHeader, RecordOp, flags};
+use holdfast_engine::{Allowance, Engine, Execution, Lookahead, MoveError, may_run_script, replay};
+use holdfast_platform::clock;
+use holdfast_proto::frame::{BATCH_HEADER_LEN, BatchHeader, RecordHeader, flags};
 use holdfast_proto::ids::{LogIndex, WorkerId};
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
@@ -141,6 +141,7 @@ impl Executor {
         let (header, records) =
             replay::records(ticket.index.0, data).expect("its own loop made it");
         self.watch_for_others();
+        self.marker.set_input_bytes(data.len());
         self.shared.publish_level(header.level);
         self.bound_replies(true);
         self.replies.hold(Some(*ticket));
@@ -161,7 +162,7 @@ impl Executor {
                 continue;
             }
             let before = self.before_record(&request);
-            let at = Place { index: ticket.index, record: number };
+            let at = Position { index: ticket.index, record: number };
             let is_refused = self.execute_request(&mut execution, at, &request, body);
             self.deliver_nested_calls(request.worker);
             if !self.outcomes.effects.is_empty() {
@@ -175,14 +176,12 @@ impl Executor {
                 clock = self.after_request(ticket.index, &request, body, before, clock);
             }
             // Not earlier: an audit computes its digest in `after_own_record`, and may crash there.
-            self.mark.execute(0);
+            self.marker.set_executing(None);
         }
         let entry = self.engine.end_batch(execution);
         let move_steps = std::mem::take(&mut self.outcomes.steps);
         let batch = Uncommitted { ticket: *ticket, header, executed_at: clock, audit, move_steps };
         self.ahead.batches.push_back(batch);
-        // Its answers may leave before this thread hears of the commit.
-        self.mark.reach(self.shared.begin_entry(ticket.index).max(ticket.index));
         self.slowlog.note_ends(&self.outcomes.completions);
         self.answer_outcomes();
         self.ask_for_slow_clients();
@@ -212,28 +211,34 @@ impl Executor {
     fn execute_request(
         &mut self,
         execution: &mut Execution,
-        place: Place,
+        position: Position,
         header: &RecordHeader,
         body: &[u8],
     ) -> bool {
-        let id = super::quarantine::id_of(header);
-        if let Some(error) = self.refusal_of_poison(id, place, header, body) {
+        // A request that is early would be answered without using up its `seq`, and come again.
+        let is_due = |engine: &Engine| {
+            header.seq == 0
+                || engine.lane_next(header.slot, header.worker).unwrap_or(1) == header.seq
+        };
+        if !self.quarantine.is_empty()
+            && is_due(&self.engine)
+            && self.quarantine.take(header, self.engine.time_ms())
+        {
+            self.report_quarantined(position, header, body);
+            let error = quarantine::error_for(header).as_bytes();
             let header = RecordHeader { flags: header.flags | flags::REFUSED, ..*header };
-            self.engine.execute(execution, &header, error.as_bytes(), &mut self.outcomes);
+            self.engine.execute(execution, &header, error, &mut self.outcomes);
             return true;
         }
-        self.mark.execute(id);
+        self.marker.set_executing(Some(quarantine::id_of(header)));
         let mut execute = || {
-            faults::strike(body, || {
-                self.engine.lane_next(header.slot, header.worker).unwrap_or(1) == header.seq
-                    || matches!(header.op, RecordOp::Expire | RecordOp::Evict)
-            });
+            super::strike(&self.engine, header, body);
             surges::count(|| self.engine.execute(execution, header, body, &mut self.outcomes));
         };
-        // Another thread that runs a cheap batch inline may hold the consensus loop, so no quarantine could be logged.
-        match self.effort.is_in_turn() {
-            true => self.shared.attempt.make(execute),
-            false => execute(),
+        // A thread that runs a cheap batch inline may hold the consensus loop, so no quarantine could be logged.
+        match self.is_inline {
+            true => execute(),
+            false => self.shared.attempt.make(execute),
         }
         false
     }
@@ -251,7 +256,6 @@ impl Executor {
         }
         self.engine.commit_batch();
         self.note_length(entry);
-        self.mark.leave(entry.index);
         if let Some(digest) = batch.audit {
             self.shared.publish_audit(entry.index, digest);
         }

@@ -215,7 +215,7 @@ impl Executor {
         let steps_max = self.matching.taken() + Allowance::STEPS_AT_A_STRETCH;
         for effect in effects {
             // How long this takes is up to the subscribers: the watchdog is not to take the record for one that never ends.
-            self.mark.turn();
+            self.marker.step();
             match effect {
                 Effect::Published { channel, message, sharded } => {
                     self.send_message(source(), channel, message, *sharded, steps_max);

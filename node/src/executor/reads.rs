@@ -19,7 +19,7 @@ use holdfast_proto::ids::{LogIndex, Term, WorkerId};
 use holdfast_proto::resp::encode;
 use holdfast_proto::snapshot_read::{Question, Step};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::atomic::{Ordering, fence};
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
@@ -268,8 +268,6 @@ impl Executor {
         if self.reads.waiting.is_empty() {
             return;
         }
-        // As in `ShardShared::may_answer`.
-        fence(Ordering::SeqCst);
         self.refuse_parked_if_deposed();
         let wall_ms = self.shared.now_ms().max(self.engine.time_ms());
         let yield_at = clock::instant() + LONG_READ;
@@ -303,7 +301,7 @@ impl Executor {
         self.hand_on_long_answers();
     }
 
-    /// The news of that may still be in the mailbox, and the next leader may put off what was applied here since.
+    /// The news of that may still be in the mailbox.
     fn refuse_parked_if_deposed(&mut self) {
         let term = self.shared.term();
         if std::mem::replace(&mut self.reads.term, term) != term || !self.shared.is_leader() {
@@ -405,7 +403,7 @@ impl Executor {
         body: &[u8],
         now_ms: u64,
     ) -> Served {
-        self.mark.turn();
+        self.marker.step();
         match self.gate(read, body) {
             Gate::Open => {}
             Gate::Later => return Served::Later(Condition::Settled),

@@ -11,12 +11,12 @@
 //! is a follower then; one that cannot lets its clients wait.
 
 use super::Executor;
-use crate::allocator::{self, Waste, spill};
+use crate::allocator::{self, Waste};
 use crate::checkpoint_disk::Scratch;
 use crate::lock::lock;
 use crate::messages::{HostEvent, ToConsensus};
 use holdfast_engine::{CheckpointOutlet, CheckpointStep, Engine};
-use holdfast_platform::{clock, faults};
+use holdfast_platform::clock;
 use holdfast_proto::ids::LogIndex;
 use holdfast_proto::v1;
 use holdfast_proto::v1::order_request::Order;
@@ -149,37 +149,6 @@ impl Executor {
         self.repack.due = Some(waste);
     }
 
-    /// Before the answers to an entry that has spilled. It may never have fitted anywhere. While the mark
-    /// names it, it can still be given up; a load that kills would name nothing.
-    #[cold]
-    pub(super) fn end_unless_data_fit(&mut self, index: LogIndex) {
-        self.publish_memory();
-        let is_too_much = |limit| self.node.shards.used_memory() >= limit / 10 * 9;
-        if spill::notable_bytes().is_some() && allocator::limit_bytes().is_some_and(is_too_much) {
-            tracing::error!(shard = %self.shared.shard, %index, "the data do not fit into memory: this process ends");
-            faults::end_this_process();
-        }
-    }
-
-    /// After them.
-    #[cold]
-    pub(super) fn note_spill(&mut self, index: LogIndex) {
-        let Some(bytes) = spill::notable_bytes() else { return };
-        let (shard, node) = (self.shared.shard, self.node.node);
-        self.checkpoint.note_peak();
-        self.repack.due = Some(Waste::Dire);
-        let text = format!(
-            "node {node:#} had too little memory for entry {index} of shard {shard:#}: {} MiB lie in a file until the replica is defragmented",
-            bytes >> 20
-        );
-        tracing::warn!(%shard, text);
-        self.node.consensus.send(ToConsensus::Tell(HostEvent::Report {
-            shard,
-            kind: "spilled",
-            text,
-        }));
-    }
-
     /// Between two entries, and at the end of a turn; only on the executor's own thread.
     #[inline]
     pub(super) fn look_at_waste(&mut self) {
@@ -223,8 +192,7 @@ impl Executor {
         let has_rested =
             self.repack.failed.is_none_or(|(at, took)| clock::since(at) >= rest.max(4 * took));
         let fits = Packing::has_room(&self.engine, self.node.memory_bytes);
-        // A script on trial lives in the engine, and in no file.
-        has_rested && fits && self.trials.is_empty()
+        has_rested && fits
     }
 
     fn hand_over(&mut self) {

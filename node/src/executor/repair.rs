@@ -93,7 +93,7 @@ impl Executor {
             return;
         };
         self.checkpoint.put_off(&mut self.engine);
-        self.mark.turn();
+        self.marker.step();
         if let Err(error) = self.engine.install_patch(&request, &patch) {
             tracing::error!(shard = %self.shared.shard, %error, "a patch does not load");
             return self.reload("its patch does not load");
@@ -159,8 +159,8 @@ impl Executor {
 
     fn answer_repair_requests(&mut self) {
         for (since, from, request) in std::mem::take(&mut self.repair.requests) {
-            if request.index <= self.applied && !self.lost && self.is_committed() {
-                self.mark.turn();
+            if request.index <= self.applied && !self.has_diverged() && self.is_committed() {
+                self.marker.step();
                 let patch = self.engine.make_patch(&request.body, PATCH_BYTES_MAX);
                 let (index, body) = (self.applied, patch.unwrap_or_default().into());
                 let message = RepairMessage { is_answer: true, index, body, ..request };
@@ -173,7 +173,7 @@ impl Executor {
     }
 
     /// Has the host open the replica anew.
-    fn reload(&mut self, reason: &str) {
+    pub(super) fn reload(&mut self, reason: &str) {
         let (shard, raft_id) = (self.shared.shard, self.shared.raft_id);
         tracing::warn!(%shard, reason, "the replica reloads its checkpoint and log");
         self.stopped = true;

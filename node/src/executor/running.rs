@@ -3,13 +3,12 @@
 //! To wake a thread takes ten times as long as a `GET`, and a lone client waits for it. What may take long stays with
 //! the executor's thread, so that it delays no heartbeat and no other shard.
 
-use super::aside::Treatment;
 use super::{DUTY_PERIOD, Executor};
-use crate::mark::blame_panics_on;
+use crate::attempt::blame_panics_on;
 use crate::messages::ToExecutor;
 use crate::turns::{Turn, Turns};
-use crate::{attempt, watchdog};
-use holdfast_consensus::{Committed, EntryKind};
+use crate::watchdog;
+use holdfast_consensus::Committed;
 use holdfast_engine::{Coming, Records};
 use holdfast_platform::clock;
 use holdfast_proto::frame::{BATCH_HEADER_LEN, ReadOp};
@@ -29,24 +28,26 @@ struct Running {
 impl Executor {
     /// Runs until told to stop.
     pub(crate) fn run(self, turns: &Turns<ToExecutor>) {
-        blame_panics_on(Some(&self.mark));
-        attempt::made_by_this_thread(&self.shared.attempt);
+        self.blame_panics();
         self.shared.thread.store(watchdog::this_thread(), Ordering::Relaxed);
         let next_duty = clock::instant() + DUTY_PERIOD;
         turns.run(Running { deadline: self.deadline(next_duty), executor: self, next_duty });
         turns.close();
     }
 
+    fn blame_panics(&self) {
+        blame_panics_on(Some((self.marker.clone(), std::sync::Arc::clone(&self.shared.attempt))));
+    }
+
     /// A command sets nothing else in motion.
     fn is_undisturbed(&self) -> bool {
         let is_watched = self.watched.keys || self.watched.calls || !self.events.is_empty();
-        let is_busy = self.checkpoint.is_running() || self.holds.is_active() || self.kept.is_some();
+        let is_busy = self.checkpoint.is_running() || self.holds.is_active();
         self.primary
             && !is_watched
             && !is_busy
             && !self.ahead.is_draining
             && !self.engine.is_stale()
-            && self.trials.is_empty()
             && !self.engine.has_garbage()
             && self.reads.parked() == 0
     }
@@ -69,26 +70,21 @@ impl Executor {
         (1..4 * used).contains(&self.memory.max_bytes())
     }
 
-    fn count_cheap_records(&self, entry: &Committed) -> Option<usize> {
-        if self.ahead.newest().is_some_and(|it| it.term == entry.term && it.index >= entry.index) {
-            // It is executed already.
-            return Some(0);
-        }
-        let is_plain = entry.kind == EntryKind::Normal
-            && matches!(self.aside.treatment_of(entry), Treatment::Plain);
-        self.count_cheap(Records::new(entry.data.get(BATCH_HEADER_LEN..).filter(|_| is_plain)?))
+    /// Whether this primary has executed the entry, so that only its commit is to be noted.
+    fn has_executed(&self, entry: &Committed) -> bool {
+        self.ahead.newest().is_some_and(|it| it.term == entry.term && it.index >= entry.index)
     }
 
     fn count_cheap_commands(&self, input: &ToExecutor) -> Option<usize> {
         match input {
             // What another thread allocates is of no use to this one when it is freed (`replica_thread`).
             ToExecutor::Execute(_) if self.may_fill_up() => None,
-            ToExecutor::Committed(_) if self.may_fill_up() && self.ahead.is_empty() => None,
+
             ToExecutor::Execute(requests) => {
                 self.count_cheap(Records::new(&requests.data[BATCH_HEADER_LEN..]))
             }
             ToExecutor::Committed(entries) if entries.len() <= CHEAP_COMMANDS_MAX => {
-                entries.iter().map(|entry| self.count_cheap_records(entry)).sum()
+                entries.iter().all(|entry| self.has_executed(entry)).then_some(0)
             }
             ToExecutor::Reads(batch) => self.count_cheap(batch.items.iter().map(|item| {
                 let (read, request) =
@@ -104,14 +100,13 @@ impl Executor {
     }
 
     fn execute_cheap(&mut self, inputs: &mut Vec<ToExecutor>) {
-        self.mark.turn();
+        self.is_inline = true;
+        self.marker.step();
         self.replies.refresh(&self.node.links);
         inputs.drain(..).for_each(|input| self.handle(input));
         self.execute_next();
-        if !self.torn {
-            self.settle();
-            self.replies.flush();
-        }
+        self.replies.flush();
+        self.is_inline = false;
     }
 }
 
@@ -144,7 +139,7 @@ impl Turn for Running {
     fn cheap_turn(&mut self, inputs: &mut Vec<ToExecutor>) -> bool {
         let executor = &mut self.executor;
         let own_thread = executor.shared.thread.swap(watchdog::this_thread(), Ordering::Relaxed);
-        blame_panics_on(Some(&executor.mark));
+        executor.blame_panics();
         if catch_unwind(AssertUnwindSafe(|| executor.execute_cheap(inputs))).is_err() {
             executor.stopped = true;
             executor.node.stop.fatal(format!("the executor of {} panicked", executor.shared.shard));

@@ -134,7 +134,7 @@ impl Executor {
         let (mut all, mut steps) = (false, 0);
         for effect in effects {
             // As with messages, the record is not to blame for how long this takes.
-            self.mark.turn();
+            self.marker.step();
             match effect {
                 Effect::Changed { .. } if steps > PREFIX_STEPS_MAX => all = true,
                 Effect::AllChanged => all = true,

@@ -2,10 +2,10 @@
 
 use super::{DataDisk, Deadly, Later, ReplicaDisk, alone_on_a_thread, engine_config, may_pass};
 use crate::executor::EXECUTOR_STACK_BYTES;
-use crate::kept::{self, Kept, Progress};
-use crate::loads::{self, Advice, KEEPING, Loads};
+use crate::kept::{self, Kept};
+use crate::loads::{Advice, KEEPING, Loads};
 use crate::lock::lock;
-use crate::mark::Life;
+use crate::marker::Life;
 use crate::restore;
 use anyhow::Context;
 use holdfast_consensus::log::is_only_voter;
@@ -61,17 +61,11 @@ impl DataDisk {
         let spec = topology.spec.clone().unwrap_or_default();
         let config = engine_config(&self.node.cluster_id, &spec);
         let node = self.node.node;
-        let fate = match self.replay_to_keep(shard, &stored, log, config, is_only, may_be_last) {
+        let fate = match self.replay_to_keep(shard, &stored, log, config, may_be_last) {
             Ok(None) => return Ok(()),
-            Ok(Some((kept, left_out))) => format!(
-                "What that replica had is kept on node {node:#} in {}, which `holdfast import` reads{}",
-                kept.file().display(),
-                match left_out {
-                    0 => String::new(),
-                    count => format!(
-                        ". Writes that never end, or end the process, are left out: {count}"
-                    ),
-                }
+            Ok(Some(kept)) => format!(
+                "What that replica had is kept on node {node:#} in {}, which `holdfast import` reads",
+                kept.file().display()
             ),
             Err(error) if may_be_last && may_be_read_later(&error) => {
                 if lock(&self.waiting).insert(shard) {
@@ -101,45 +95,33 @@ impl DataDisk {
         Ok(())
     }
 
-    /// On a thread like an executor's, and counting the processes that it ends. With how many records were left out.
+    /// On a thread like an executor's, and counting the processes that it ends.
     fn replay_to_keep(
         &self,
         shard: ShardId,
         stored: &StoredState,
         log: Box<dyn LogReader>,
         config: EngineConfig,
-        is_only: bool,
         may_be_last: bool,
-    ) -> anyhow::Result<Option<(Kept, usize)>> {
+    ) -> anyhow::Result<Option<Kept>> {
         let name = format!("keeping-{shard:#}");
         let (folder, life) = (self.folder(shard), Life::of_this_process()?);
-        let progress = &Progress::of(&folder, stored.raft_id, life, is_only)?;
-        if progress.has_advanced {
-            loads::forgive(&folder.join(KEEPING));
-        }
         let tries = Loads::of(&folder.join(KEEPING), life)?;
         may_try(&tries, stored.raft_id, self.began.elapsed())?;
-        let (runs, running) = std::sync::mpsc::channel();
         let keep = move || {
-            let _runs = runs;
             let engine = match stored.checkpoint.index {
                 index if index <= StoredState::GENESIS => Engine::new(config),
                 index => self.load_checkpoint(shard, stored.raft_id, index, config)?,
             };
-            Kept::make(&self.data.kept_dir(), shard, stored, &*log, engine, may_be_last, progress)
+            Kept::make(&self.data.kept_dir(), shard, stored, &*log, engine, may_be_last)
         };
         let thread = std::thread::Builder::new().name(name).stack_size(EXECUTOR_STACK_BYTES);
-        let kept = tries.watch(|| {
+        tries.watch(|| {
             std::thread::scope(|scope| {
                 let thread = thread.spawn_scoped(scope, keep)?;
-                if !progress.watch(&running) {
-                    tracing::error!(%shard, "a record of a former replica does not come to an end: this process ends");
-                    holdfast_platform::faults::end_this_process();
-                }
                 thread.join().unwrap_or_else(|_| anyhow::bail!("its log cannot be applied"))
             })
-        })?;
-        Ok(kept.map(|kept| (kept, progress.left_out().count())))
+        })
     }
 }
 
@@ -208,7 +190,7 @@ mod tests {
             assert!(tries().watch(|| Err::<(), _>(tries())).is_err());
         }
         assert_eq!([tried(0), tried(5), tried(60)], [Err(true), Err(true), Ok(())]);
-        crate::mark::forgive_folders([folder.path().to_owned()].into_iter());
+        crate::marker::forgive_folders([folder.path().to_owned()].into_iter());
         assert_eq!(tried(0), Ok(()));
     }
 

@@ -4,7 +4,7 @@ use crate::checkpoint_disk::{CheckpointDisk, Scratch, Slice, Target};
 use crate::checkpoint_files::CheckpointFile;
 use crate::lock::lock;
 use crate::mailbox::Mailbox;
-use crate::mark::{Life, Mark};
+use crate::marker::{Life, Marker};
 use crate::messages::ToExecutor;
 use anyhow::Context;
 use crossbeam_channel::Receiver;
@@ -21,7 +21,7 @@ pub struct SimCheckpoints {
     pub(super) files: Arc<Mutex<BTreeMap<(ShardId, LogIndex), SimFile>>>,
     jobs: Arc<Mutex<Vec<Job>>>,
     /// What the executors were doing.
-    pub(super) marks: Arc<Mutex<BTreeMap<RaftId, Mark>>>,
+    pub(super) marks: Arc<Mutex<BTreeMap<RaftId, Marker>>>,
     /// The behaviour level of the build that loads them; `None`: this one's.
     pub(super) level: Option<u16>,
 }
@@ -174,9 +174,9 @@ impl CheckpointDisk for SimCheckpoints {
         }
     }
 
-    fn mark(&self, _folder: &Path, raft_id: RaftId, applied: LogIndex) -> Mark {
-        let mark = lock(&self.marks).entry(raft_id).or_insert_with(Mark::forgetful).clone();
-        mark.open(raft_id, Life::default(), applied);
-        mark
+    fn marker(&self, _folder: &Path, raft_id: RaftId) -> Marker {
+        let marker = lock(&self.marks).entry(raft_id).or_insert_with(Marker::in_memory).clone();
+        marker.open(raft_id, Life::default());
+        marker
     }
 }

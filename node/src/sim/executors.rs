@@ -2,7 +2,7 @@
 //! as their threads do.
 
 use super::History;
-use super::hosted::{Hosted, commands_in};
+use super::hosted::Hosted;
 use crate::messages::ToExecutor;
 use crate::shared::NodeShared;
 use holdfast_proto::ids::ShardId;
@@ -43,17 +43,11 @@ impl Executors {
         }
         let mut inputs = Vec::new();
         hosted.inbox.take(&mut inputs);
-        hosted.find_inherited_backlog();
-        if hosted.slow.is_some() {
-            hosted.held.append(&mut inputs);
-            if hosted.is_slow(&node.stop) {
-                return;
-            }
-            inputs = std::mem::take(&mut hosted.held);
-            if let Some(last) = commands_in(&inputs).last() {
-                hosted.executor.doubt(last.index);
-            }
+        hosted.held.append(&mut inputs);
+        if hosted.is_paused(&node.stop) {
+            return;
         }
+        let mut inputs = std::mem::take(&mut hosted.held);
         let raft_id = hosted.raft_id;
         for input in &inputs {
             match input {

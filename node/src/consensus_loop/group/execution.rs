@@ -18,7 +18,6 @@ use holdfast_proto::frame::{
     AnswerStatus, BATCH_HEADER_LEN, BUSY_FUNCTION, BUSY_SCRIPT, BatchHeader,
 };
 use holdfast_proto::ids::{LogIndex, RaftId, Term};
-use holdfast_proto::level::EXECUTE_FIRST;
 use holdfast_proto::v1;
 use holdfast_proto::v1::order_request::Order;
 use std::sync::atomic::Ordering;
@@ -67,11 +66,6 @@ impl Executing {
 }
 
 impl Group {
-    /// False while the cluster has an older format version, or an entry made under one still waits to be proposed.
-    pub(super) fn executes_first(&self, shell: &Shell) -> bool {
-        self.stuck.is_none() && shell.level.max(self.handle.shared.level()) >= EXECUTE_FIRST
-    }
-
     /// Gives the executor the next batch, if it is ready for one and the log could take its entry.
     pub(super) fn dispatch_batch(&mut self, now: Duration, shell: &mut Shell) {
         self.propose_executed(now, shell);
@@ -84,9 +78,6 @@ impl Group {
         let Ok(index) = self.replica.next_index() else { return };
         // Entries that others made come first: the state must have all that is before its batch.
         if index.0 != self.given_to_executor.max(self.executing.last).0 + 1 {
-            return;
-        }
-        if self.executing.last == LogIndex(0) && self.has_unapplied_entries() {
             return;
         }
         let disk_bytes = match self.executing.disk_bytes {
@@ -105,13 +96,6 @@ impl Group {
         }));
         self.unapplied = (0, 0);
         self.handle.turns.help();
-    }
-
-    /// Applying a slow log-first entry can make the leader propose to defer it, which would take the batch's index.
-    fn has_unapplied_entries(&self) -> bool {
-        let shared = &self.handle.shared;
-        shared.wake_when_applied.store(true, Ordering::SeqCst);
-        shared.applied_index() < self.given_to_executor
     }
 
     /// The executor is done with its batch. Without an entry it has executed nothing.
@@ -214,13 +198,13 @@ impl Group {
             }
         }
         let shared = &self.handle.shared;
-        let run = shared.script.run().filter(|_| self.executes_first(shell));
+        let run = shared.script.run();
         let known = self.executing.script.filter(|(known, _)| Some(*known) == run);
         self.executing.script = run.map(|run| known.unwrap_or((run, now)));
         let time_max = Duration::from_millis(shared.script_time_max_ms.load(Ordering::Relaxed));
         // The proxies have sent its batch to the next primary.
         let is_in_vain =
-            !self.leads && shared.mark.get().is_some_and(|it| it.executing().is_some());
+            !self.leads && shared.marker.get().is_some_and(|it| it.executing().is_some());
         if let Some((run, since)) = self.executing.script
             && (!time_max.is_zero() && now >= since + time_max || is_in_vain)
         {
@@ -271,10 +255,28 @@ impl Group {
         }
     }
 
-    /// The process is about to end for the request that the executor is at. Returns the entry that warns the next primary.
-    pub(super) fn quarantine(&mut self, now: Duration, shell: &Shell) -> Option<LogIndex> {
+    /// If the process is about to end for a request, has that quarantined first.
+    pub(super) fn look_at_attempt(&mut self, now: Duration, shell: &Shell) {
+        if !self.handle.shared.attempt.is_abandoned() {
+            return;
+        }
+        if self.last_entry.is_none() && self.executing.has_batch() {
+            self.last_entry = self.quarantine(now, shell);
+        }
+        let waits = match self.last_entry {
+            Some(index) => self.leads && index > self.given_to_executor,
+            // A change of the members ends soon.
+            None => self.serves,
+        };
+        if !waits {
+            self.handle.shared.attempt.close();
+        }
+    }
+
+    /// Proposes the entry that warns the next primary.
+    fn quarantine(&mut self, now: Duration, shell: &Shell) -> Option<LogIndex> {
         let shared = &self.handle.shared;
-        let id = shared.mark.get()?.executing()?;
+        let id = shared.marker.get()?.executing()?;
         let mut own = super::Pending::default();
         own.push_internal(self.shard(), &[InternalRecord::quarantine(id)]);
         let (level, time_ms) = (shell.level.max(shared.level()), self.clock.stamp(now));

@@ -1,8 +1,6 @@
 //! How far a replica goes ahead of its followers, its disk and its executor.
 
 use super::{Group, Shell};
-use crate::allocator::is_near_limit;
-use crate::consensus_loop::arrears;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -21,8 +19,6 @@ const GATHER_MAX: Duration = Duration::from_micros(500);
 /// Entries committed and not yet applied; beyond that nothing is proposed, so that a slow command
 /// does not pile up entries in memory (at most this many of about 1 MiB).
 const APPLY_LAG_MAX: u64 = 128;
-/// So a decision about an entry comes within so many after it.
-const DECIDED_WITHIN: u64 = 2 * APPLY_LAG_MAX;
 
 impl Group {
     pub(super) fn may_propose(&mut self, now: Duration) -> bool {
@@ -36,20 +32,9 @@ impl Group {
         self.gather_until = Some(now + (sync / 2).min(GATHER_MAX));
     }
 
-    /// So many entries behind its executor's may be needed for that to get on.
-    pub(super) fn decided_within(&self) -> u64 {
-        arrears::decided_within(
-            DECIDED_WITHIN,
-            is_near_limit(),
-            self.trail.awaits_decision(self.given_to_executor),
-        )
-    }
-
     pub(super) fn pace_replay(&mut self, now: Duration) {
         self.count_arrears(now);
-        // Those that fill the node may be waiting for this one.
-        let has_turn = self.handle.shared.has_turn.load(Ordering::Relaxed);
-        self.replica.hold_replay(!has_turn && self.arrears.must_wait(now));
+        self.replica.hold_replay(self.arrears.must_wait(now));
     }
 
     pub(super) fn count_arrears(&mut self, now: Duration) {

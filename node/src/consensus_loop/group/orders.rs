@@ -56,13 +56,12 @@ impl Group {
                 self.replica.propose_nothing().or_else(|error| refused(error.to_string()))
             }
             Order::Campaign(_) => refused("at another term".to_owned()),
-            // The host names no heir, and closes the replica whatever the answer is.
-            Order::TransferLeader(order) if order.to_raft_id != 0 && self.leads && self.seen.is_long(now) => refused(
-                "the primary is within a command that takes seconds: try again when that has ended"
-                    .to_owned(),
-            ),
-            Order::TransferLeader(order) if self.leads && self.heirs.loads(RaftId(order.to_raft_id)) => {
-                refused("that replica is loading its data: try again when that has ended".to_owned())
+            Order::TransferLeader(order)
+                if self.leads && self.heirs.loads(RaftId(order.to_raft_id)) =>
+            {
+                refused(
+                    "that replica is loading its data: try again when that has ended".to_owned(),
+                )
             }
             Order::TransferLeader(order) => {
                 let to = Some(RaftId(order.to_raft_id)).filter(|to| *to != RaftId(0));
@@ -74,13 +73,7 @@ impl Group {
                     },
                 }
             }
-            Order::SetAside(order) => {
-                let standstill = self.handle.shared.standstill().filter(|_| self.leads);
-                match self.impasse.order(LogIndex(order.index), standstill) {
-                    true => Ok(()),
-                    false => refused("apply is not stalled at that entry".to_owned()),
-                }
-            }
+            Order::SetAside(order) => self.skip(now, shell, LogIndex(order.index)).or_else(refused),
             // It comes late: the group has let go whom it is about.
             Order::ChangeMembership(order) if !self.are_members(&order.add_voters) => {
                 refused("who is to vote is no learner".to_owned())
