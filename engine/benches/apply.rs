@@ -1,10 +1,15 @@
 //! What a command costs inside the engine: nanoseconds per operation and bytes per key.
 //!
 //! `cargo bench -p holdfast-engine`. No framework: the numbers wanted are means over millions of
-//! commands as they come from the log, parsing and lanes included.
+//! commands as a primary executes them, parsing and lanes included. `follower`: as they are applied from the log.
 
-use holdfast_engine::{Coming, Engine, EngineConfig, Lookahead, Outcomes};
-use holdfast_proto::frame::{BatchHeader, RECORD_HEADER_LEN, ReadOp, RecordHeader, RecordOp};
+use bytes::Bytes;
+use holdfast_engine::{
+    Allowance, Coming, Engine, EngineConfig, LEVEL, Lookahead, Outcomes, replay,
+};
+use holdfast_proto::frame::{
+    BATCH_HEADER_LEN, BatchHeader, RECORD_HEADER_LEN, ReadOp, RecordHeader, RecordOp,
+};
 use holdfast_proto::ids::WorkerId;
 use holdfast_proto::resp::encode;
 use holdfast_proto::slot::Slot;
@@ -41,13 +46,23 @@ struct Bench {
     seqs: HashMap<u16, u64>,
     random: u64,
     plain: bool,
+    is_follower: bool,
 }
 
 impl Bench {
     fn new(keys: usize) -> Self {
         let engine = Engine::new(EngineConfig::default());
         let plain = std::env::args().any(|arg| arg == "plain");
-        Self { keys, engine, time_ms: 1_700_000_000_000, seqs: HashMap::new(), random: 1, plain }
+        let is_follower = std::env::args().any(|arg| arg == "follower");
+        Self {
+            keys,
+            engine,
+            time_ms: 1_700_000_000_000,
+            seqs: HashMap::new(),
+            random: 1,
+            plain,
+            is_follower,
+        }
     }
 
     fn key(&mut self) -> Vec<u8> {
@@ -61,7 +76,7 @@ impl Bench {
             .map(|key| format!("key:{key:012}").into_bytes())
             .map(|key| self.record(&[b"SET".to_vec(), key, vec![b'x'; 64]]))
             .collect();
-        let entries = entries(records);
+        let entries = self.entries(&records);
         let held = resident_bytes();
         let start = cpu_nanos();
         self.apply(&entries);
@@ -80,7 +95,7 @@ impl Bench {
                 self.record(&command(key))
             })
             .collect();
-        let entries = entries(records);
+        let entries = self.entries(&records);
         let start = cpu_nanos();
         self.apply(&entries);
         println!("{name}: {:.0} ns", (cpu_nanos() - start) as f64 / OPERATIONS as f64);
@@ -130,38 +145,44 @@ impl Bench {
         record
     }
 
-    /// As a node's executor does.
-    fn apply(&mut self, entries: &[Vec<u8>]) {
-        let mut out = Outcomes::new();
-        for records in entries {
+    /// Plain writes are logged as they came, so these are batches of requests as well.
+    fn entries(&mut self, records: &[Vec<u8>]) -> Vec<Bytes> {
+        let entry = |records: &[Vec<u8>]| {
             self.time_ms += 1;
-            let count = BATCH as u32;
-            let header = BatchHeader {
-                level: holdfast_engine::LOG_FIRST,
-                count,
-                time_ms: self.time_ms,
-                seed: self.time_ms,
-                grow_to: 0,
-            };
+            let (count, time_ms, mut entry) = (records.len() as u32, self.time_ms, Vec::new());
+            BatchHeader { level: LEVEL, count, time_ms, seed: time_ms, grow_to: 0 }
+                .encode(&mut entry);
+            entry.extend(records.concat());
+            Bytes::from(entry)
+        };
+        records.chunks(BATCH).map(entry).collect()
+    }
+
+    /// As a node's executor does.
+    fn apply(&mut self, entries: &[Bytes]) {
+        let (engine, mut out) = (&mut self.engine, Outcomes::new());
+        let allowance = Allowance { grow_to: u64::MAX / 2, ..Allowance::UNLIMITED };
+        for entry in entries {
             out.clear();
-            let ahead = if self.plain { &[] } else { &records[..] };
-            let mut lookahead = Lookahead::of_entry(&self.engine, ahead);
-            let (mut at, mut index) = (0, 0);
-            while at < records.len() {
-                lookahead.advance(&self.engine);
-                let record = RecordHeader::decode(&records[at..]).expect("encoded above");
-                at += RECORD_HEADER_LEN + record.body_len as usize;
-                let body = &records[at - record.body_len as usize..at];
-                self.engine.apply(&header, index, &record, body, &mut out);
-                index += 1;
+            let (batch, records) = replay::records(0, entry).expect("encoded above");
+            let mut execution =
+                (!self.is_follower).then(|| engine.begin_batch(entry.clone(), batch, allowance));
+            let ahead = if self.plain { &[] } else { &entry[BATCH_HEADER_LEN..] };
+            let mut lookahead = Lookahead::of_entry(engine, ahead);
+            for record in records {
+                let replay::Record { number, header, body } = record.expect("encoded above");
+                lookahead.advance(engine);
+                match &mut execution {
+                    Some(execution) => engine.execute(execution, &header, body, &mut out),
+                    None => engine.apply(&batch, number, &header, body, &mut out),
+                }
+            }
+            if let Some(execution) = execution {
+                engine.end_batch(execution);
+                engine.commit_batch();
             }
         }
     }
-}
-
-/// The records of each entry in one piece.
-fn entries(records: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
-    records.chunks(BATCH).map(<[Vec<u8>]>::concat).collect()
 }
 
 fn body(command: &[Vec<u8>]) -> Vec<u8> {

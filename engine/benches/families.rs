@@ -10,11 +10,11 @@
 //! - `memory NAME ELEMENTS`: prints `memory NAME BYTES`, bytes per element since the last `reset`;
 //! - `reset`: begins anew with an empty engine.
 //!
-//! Commands go the way that they go on a node: writes are records of the log, with lanes and kept
+//! Commands go the way that they go on a node: a primary executes writes, with lanes and cached
 //! replies, 64 to a batch; reads are requests. Time is this thread's CPU time.
 
-use holdfast_engine::{Engine, EngineConfig, Outcomes, ReadOutcome};
-use holdfast_proto::frame::{BatchHeader, ReadOp, RecordHeader, RecordOp};
+use holdfast_engine::{Engine, EngineConfig, ReadOutcome, Standalone};
+use holdfast_proto::frame::{ReadOp, RecordHeader, RecordOp};
 use holdfast_proto::ids::WorkerId;
 use holdfast_proto::resp::encode;
 use holdfast_proto::slot::Slot;
@@ -51,7 +51,7 @@ fn main() {
             Some("memory") => {
                 let name = words.next().expect("a name").to_owned();
                 let elements = number(&mut words);
-                let bytes = bench.engine.memory_used() - bench.memory_before;
+                let bytes = bench.shard.engine.memory_used() - bench.memory_before;
                 println!("memory {name} {:.2}", bytes as f64 / elements as f64);
             }
             _ => {}
@@ -60,21 +60,19 @@ fn main() {
 }
 
 struct Bench {
-    engine: Engine,
+    shard: Standalone,
     memory_before: usize,
-    time_ms: u64,
     /// Next seq of each slot's lane.
     seqs: HashMap<u16, u64>,
     random: u64,
-    out: Outcomes,
 }
 
 impl Bench {
     fn new() -> Self {
         let engine = Engine::new(EngineConfig::default());
         let memory_before = engine.memory_used();
-        let (time_ms, out) = (1_700_000_000_000, Outcomes::new());
-        Self { engine, memory_before, time_ms, seqs: HashMap::new(), random: 1, out }
+        let shard = Standalone::new(engine, 1_700_000_000_000);
+        Self { shard, memory_before, seqs: HashMap::new(), random: 1 }
     }
 
     fn setup(&mut self, count: u64, words: &[&str]) {
@@ -88,7 +86,7 @@ impl Bench {
             let args: Vec<_> = words.iter().map(fill).collect();
             records.push(self.record(&args));
             if records.len() == BATCH || round == count - 1 {
-                self.apply(&records);
+                self.execute(&records);
                 assert!(!self.out_has_error(), "{args:?}");
                 records.clear();
             }
@@ -101,21 +99,35 @@ impl Bench {
             (0..count).map(|_| words.iter().map(|word| self.fill(word, range)).collect()).collect();
         let first = body(&commands[0]);
         let mut reply = Vec::new();
-        let read = self.engine.read(self.time_ms, 0, false, ReadOp::Command, &first, &mut reply);
+        let read = self.shard.engine.read(
+            self.shard.time_ms,
+            0,
+            false,
+            ReadOp::Command,
+            &first,
+            &mut reply,
+        );
         assert_ne!(reply.first(), Some(&b'-'), "{words:?}: {}", reply.escape_ascii());
         let spent = if read == ReadOutcome::Done {
             let bodies: Vec<_> = commands.iter().map(|command| body(command)).collect();
             let start = cpu_time();
             for body in &bodies {
                 reply.clear();
-                self.engine.read(self.time_ms, 0, false, ReadOp::Command, body, &mut reply);
+                self.shard.engine.read(
+                    self.shard.time_ms,
+                    0,
+                    false,
+                    ReadOp::Command,
+                    body,
+                    &mut reply,
+                );
             }
             cpu_time() - start
         } else {
             let records: Vec<_> = commands.iter().map(|command| self.record(command)).collect();
             let start = cpu_time();
             for batch in records.chunks(BATCH) {
-                self.apply(batch);
+                self.execute(batch);
             }
             cpu_time() - start
         };
@@ -151,25 +163,14 @@ impl Bench {
         (header, body)
     }
 
-    fn apply(&mut self, records: &[(RecordHeader, Vec<u8>)]) {
-        self.time_ms += 1;
-        let count = records.len() as u32;
-        let batch = BatchHeader {
-            level: holdfast_engine::LOG_FIRST,
-            count,
-            time_ms: self.time_ms,
-            seed: self.time_ms,
-            grow_to: 0,
-        };
-        self.out.clear();
-        for (index, (header, body)) in records.iter().enumerate() {
-            self.engine.apply(&batch, index as u32, header, body, &mut self.out);
-        }
+    fn execute(&mut self, records: &[(RecordHeader, Vec<u8>)]) {
+        self.shard.time_ms += 1;
+        self.shard.send_batch(records);
     }
 
     /// Whether a command of the last batch failed.
     fn out_has_error(&self) -> bool {
-        self.out.iter().any(|(_, reply)| reply.first() == Some(&b'-'))
+        self.shard.out.iter().any(|(_, reply)| reply.first() == Some(&b'-'))
     }
 }
 

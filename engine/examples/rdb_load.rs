@@ -5,10 +5,7 @@
 //!
 //! To compare: `redis-server --dbfilename FILE --save ""` logs how long it takes for the same file.
 
-use holdfast_engine::{CheckpointStep, Engine, EngineConfig, Outcomes};
-use holdfast_proto::frame::{BatchHeader, RecordHeader, RecordOp};
-use holdfast_proto::ids::WorkerId;
-use holdfast_proto::slot::Slot;
+use holdfast_engine::{CheckpointStep, Engine, EngineConfig, Standalone};
 use std::fs::File;
 use std::io::Write;
 use std::time::Instant;
@@ -37,8 +34,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
 }
 
 fn make(file: &str, keys: u64, len: usize) -> Result<(), Box<dyn std::error::Error>> {
-    let mut engine = Engine::new(EngineConfig::default());
-    let mut out = Outcomes::new();
+    let mut shard = Standalone::new(Engine::new(EngineConfig::default()), 1_700_000_000_000);
     let mut body = Vec::new();
     for i in 0..keys {
         let key = format!("key:{i:012}");
@@ -47,28 +43,9 @@ fn make(file: &str, keys: u64, len: usize) -> Result<(), Box<dyn std::error::Err
         body.clear();
         let args: [&[u8]; 3] = [b"SET", key.as_bytes(), &value];
         holdfast_proto::resp::encode::command(&mut body, args.iter().copied());
-        let header = RecordHeader {
-            op: RecordOp::Command,
-            flags: 0,
-            db: 0,
-            slot: Slot::default(),
-            worker: WorkerId(1),
-            seq: i + 1,
-            first_unacked: i + 1,
-            after: None,
-            tag: 0,
-            body_len: body.len() as u32,
-        };
-        let batch = BatchHeader {
-            level: holdfast_engine::LOG_FIRST,
-            count: 1,
-            time_ms: 1_700_000_000_000 + i,
-            seed: i,
-            grow_to: 0,
-        };
-        engine.apply(&batch, 0, &header, &body, &mut out);
-        out.clear();
+        shard.call(0, &body);
     }
+    let mut engine = shard.engine;
     let mut output = File::create(file)?;
     let mut bytes = Vec::new();
     let (mut longest, mut engine_time) = (0, std::time::Duration::ZERO);

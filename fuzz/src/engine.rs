@@ -1,38 +1,39 @@
 //! An engine as a target uses it: commands in, replies out, and what must hold afterwards.
 
-use holdfast_engine::{CheckpointStep, Engine, EngineConfig, Outcomes, ReadOutcome};
-use holdfast_proto::frame::{AnswerStatus, BatchHeader, ReadOp, RecordHeader, RecordOp};
-use holdfast_proto::ids::WorkerId;
+use holdfast_engine::{BusyScript, CheckpointStep, Engine, EngineConfig, Outcomes, Standalone};
+use holdfast_proto::frame::RecordHeader;
 use holdfast_proto::resp::encode;
-use holdfast_proto::slot::Slot;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 /// Cluster time at which a run begins.
 const TIME_MS: u64 = 1_800_000_000_000;
+/// A script is killed after once or twice this time: more would only take longer.
+const SCRIPT_TIME: Duration = Duration::from_millis(100);
 
 /// Few databases: a restart walks over the slots of each.
 pub fn config() -> EngineConfig {
     EngineConfig { databases: 3, ..EngineConfig::default() }
 }
 
-/// An engine with one client.
+/// The only client of a primary, whose follower applies each entry.
 pub struct Client {
-    pub engine: Engine,
-    time_ms: u64,
-    seq: u64,
-    out: Outcomes,
+    pub primary: Standalone,
+    follower: Engine,
+    /// Set by the first request that may run a script.
+    busy: Option<Arc<BusyScript>>,
 }
 
 impl Default for Client {
     fn default() -> Self {
-        Self::of(Engine::new(config()))
+        Self::of(Engine::new(config()), Engine::new(config()))
     }
 }
 
 impl Client {
-    pub fn of(engine: Engine) -> Self {
-        let time_ms = engine.time_ms().max(TIME_MS);
-        let seq = engine.lane_next(Slot::default(), WORKER).unwrap_or(1);
-        Self { engine, time_ms, seq, out: Outcomes::new() }
+    /// The engines have the same state.
+    pub fn of(primary: Engine, follower: Engine) -> Self {
+        Self { primary: Standalone::new(primary, TIME_MS), follower, busy: None }
     }
 
     /// Executes a command; its reply, empty if it blocks.
@@ -44,62 +45,80 @@ impl Client {
 
     /// Executes a command given as RESP.
     pub fn call_raw(&mut self, body: &[u8]) -> Vec<u8> {
-        let mut reply = Vec::new();
-        let read = self.engine.read(self.time_ms, 0, false, ReadOp::Command, body, &mut reply);
-        match read {
-            ReadOutcome::Done | ReadOutcome::Dirty => reply,
-            ReadOutcome::Expired | ReadOutcome::NotReadOnly => self.apply(body),
-        }
+        self.prepare_for(body);
+        let reply = self.primary.call(0, body);
+        self.replicate();
+        reply
     }
 
-    /// Applies a command as a record of the log, even one that only reads.
-    pub fn apply(&mut self, body: &[u8]) -> Vec<u8> {
-        self.time_ms += 1;
-        self.apply_at(self.time_ms, self.seq, body)
-    }
-
-    /// As [`Client::apply`], at this time and with this seed.
-    pub fn apply_at(&mut self, time_ms: u64, seed: u64, body: &[u8]) -> Vec<u8> {
-        let header = RecordHeader {
-            op: RecordOp::Command,
-            flags: 0,
-            db: 0,
-            slot: Slot::default(),
-            worker: WORKER,
-            seq: self.seq,
-            first_unacked: self.seq,
-            after: None,
-            tag: self.seq,
-            body_len: body.len() as u32,
-        };
-        let batch =
-            BatchHeader { level: holdfast_engine::LOG_FIRST, count: 1, time_ms, seed, grow_to: 0 };
-        self.out.clear();
-        self.engine.apply(&batch, 0, &header, body, &mut self.out);
-        let (completion, payload) = self.out.iter().next().expect("a record is answered");
-        if completion.status == AnswerStatus::SessionExpired {
-            // The file that was loaded has retired the worker.
-            return Vec::new();
-        }
-        self.seq += 1;
-        payload.to_vec()
+    /// Executes any record as a request.
+    pub fn send(&mut self, header: RecordHeader, body: &[u8]) {
+        self.prepare_for(body);
+        self.primary.send(header, body);
+        self.replicate();
     }
 
     /// A checkpoint of the whole state.
     pub fn checkpoint(&mut self) -> Vec<u8> {
-        self.engine.checkpoint_begin();
-        let mut bytes = Vec::new();
-        while self.engine.checkpoint_step(1 << 16, &mut bytes) == CheckpointStep::More {}
-        bytes
+        checkpoint(&mut self.primary.engine)
     }
 
-    /// A checkpoint must load, and give the same state.
-    pub fn check_restart(&mut self) {
-        let file = self.checkpoint();
-        let again = Engine::load(config(), file.as_slice())
-            .unwrap_or_else(|error| panic!("a checkpoint does not load: {error}"));
-        assert_eq!(again.digest(), self.engine.digest(), "a restart changes the state");
+    /// The follower has the primary's state, and so has an engine that loads its checkpoint.
+    pub fn check(&mut self) {
+        let digest = self.primary.engine.digest();
+        assert_eq!(self.follower.digest(), digest, "the follower differs");
+        assert_eq!(
+            reloaded(&mut self.primary.engine).digest(),
+            digest,
+            "a restart changes the state"
+        );
+    }
+
+    fn prepare_for(&mut self, body: &[u8]) {
+        let has = |word: &[u8]| body.windows(word.len()).any(|it| it.eq_ignore_ascii_case(word));
+        if self.busy.is_none() && (has(b"eval") || has(b"fcall")) {
+            let busy = Arc::new(BusyScript::default());
+            let watched = Arc::downgrade(&busy);
+            std::thread::spawn(move || kill_long_scripts(&watched));
+            self.primary.engine.report_scripts_to(Arc::clone(&busy));
+            self.busy = Some(busy);
+        }
+    }
+
+    fn replicate(&mut self) {
+        let entry = std::mem::take(&mut self.primary.entry);
+        if entry.is_empty() {
+            return;
+        }
+        self.primary.time_ms += 1;
+        self.follower.apply_entry(&entry, &mut Outcomes::new()).expect("a primary's entry");
+        if self.primary.engine.is_stale() {
+            // A script was aborted after it had written.
+            (self.primary.engine, self.busy) = (reloaded(&mut self.follower), None);
+        }
     }
 }
 
-const WORKER: WorkerId = WorkerId(1);
+fn checkpoint(engine: &mut Engine) -> Vec<u8> {
+    engine.checkpoint_begin();
+    let mut bytes = Vec::new();
+    while engine.checkpoint_step(1 << 16, &mut bytes) == CheckpointStep::More {}
+    bytes
+}
+
+fn reloaded(engine: &mut Engine) -> Engine {
+    Engine::load(config(), checkpoint(engine).as_slice())
+        .unwrap_or_else(|error| panic!("a checkpoint does not load: {error}"))
+}
+
+/// As a node's watchdog does, for as long as the engine lives.
+fn kill_long_scripts(busy: &Weak<BusyScript>) {
+    let mut seen = None;
+    while let Some(busy) = busy.upgrade() {
+        if let Some(run) = std::mem::replace(&mut seen, busy.run()) {
+            busy.time_out(run);
+        }
+        drop(busy);
+        std::thread::sleep(SCRIPT_TIME);
+    }
+}

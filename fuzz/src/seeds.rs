@@ -176,7 +176,7 @@ fn batch(records: Vec<(RecordOp, Vec<u8>)>) -> Vec<u8> {
     let mut out = BytesMut::new();
     let count = records.len() as u32;
     BatchHeader {
-        level: holdfast_engine::LOG_FIRST,
+        level: holdfast_engine::LEVEL,
         count,
         time_ms: 1_800_000_000_000,
         seed: 7,

@@ -2,15 +2,16 @@
 
 use crate::engine::{Client, config};
 use bytes::{Bytes, BytesMut};
+use holdfast_engine::Engine;
 use holdfast_engine::rdb::{VERSION, crc64, kind};
-use holdfast_engine::{Engine, EngineConfig, Outcomes};
 use holdfast_proto::frame::{
-    AnswerRef, BATCH_HEADER_LEN, BatchHeader, Request, RequestRef, Response, split_record,
-    whole_frames_len,
+    AnswerRef, BATCH_HEADER_LEN, BatchHeader, RecordOp, Request, RequestRef, Response,
+    split_record, whole_frames_len,
 };
+use holdfast_proto::ids::WorkerId;
 use holdfast_proto::resp::{Decoded, Decoder, Limits, ReplyScanner, encode, parse_array, reply};
 use smallvec::SmallVec;
-use std::cell::RefCell;
+
 use std::fmt::Debug;
 use std::hash::{BuildHasher, Hasher};
 
@@ -163,44 +164,36 @@ pub fn link_frames(data: &[u8]) -> u64 {
     signature.finish()
 }
 
-/// Entries of the log, applied to an engine: two replicas come to the same state and the same
-/// answers, and a restart to the same state.
+/// Batches of any records, executed as requests: a follower and a restart come to the primary's state.
 pub fn log_records(data: &[u8]) -> u64 {
     let mut signature = Signature::new();
-    let mut replicas = [Client::default(), Client::default()];
-    let mut outs = [Outcomes::new(), Outcomes::new()];
+    let mut client = Client::default();
     let mut entry = Bytes::copy_from_slice(data);
-    while let Ok(batch) = BatchHeader::decode(&entry) {
+    'batches: while let Ok(batch) = BatchHeader::decode(&entry) {
         if batch.time_ms > 1 << 60 || batch.count > 1000 {
             break;
         }
         let _ = entry.split_to(BATCH_HEADER_LEN);
-        for index in 0..batch.count {
+        client.primary.time_ms = client.primary.time_ms.max(batch.time_ms);
+        for _ in 0..batch.count {
             let Ok((header, body)) = split_record(&mut entry) else {
                 signature.text(b"cut");
-                return signature.finish();
+                break 'batches;
             };
-            if is_too_big(&body) {
+            // Effects are what an execution makes; a node never proposes any itself.
+            let is_effects = (header.op, header.worker) == (RecordOp::Effects, WorkerId::SHARD);
+            if is_effects || is_too_big(&body) {
                 continue;
             }
             signature.kind(header.op);
-            for (replica, out) in replicas.iter_mut().zip(&mut outs) {
-                replica.engine.apply(&batch, index, &header, &body, out);
+            client.send(header, &body);
+            for (completion, reply) in client.primary.out.iter() {
+                signature.kind(completion.status);
+                signature.text(&reply[..reply.len().min(8)]);
             }
         }
     }
-    let [first, second] = &outs;
-    let answers = |out: &Outcomes| -> Vec<_> {
-        out.iter().map(|(completion, reply)| (completion.status, reply.to_vec())).collect()
-    };
-    let answers_of_first = answers(first);
-    assert_eq!(answers_of_first, answers(second));
-    for (status, reply) in &answers_of_first {
-        signature.kind(status);
-        signature.text(&reply[..reply.len().min(8)]);
-    }
-    assert_eq!(replicas[0].engine.digest(), replicas[1].engine.digest());
-    replicas[0].check_restart();
+    client.check();
     signature.finish()
 }
 
@@ -227,7 +220,7 @@ pub fn commands(data: &[u8]) -> u64 {
             reply::parse(&Bytes::from(reply)).expect("a reply is one whole reply");
         }
     }
-    client.check_restart();
+    client.check();
     signature.finish()
 }
 
@@ -256,9 +249,10 @@ pub fn rdb_files(data: &[u8]) -> u64 {
         match Engine::load(config(), file) {
             Err(error) => signature.kind(error),
             Ok(engine) => {
-                let mut client = Client::of(engine);
+                let mut client =
+                    Client::of(engine, Engine::load(config(), file).expect("as before"));
                 use_every_key(&mut client, &mut signature);
-                client.check_restart();
+                client.check();
             }
         }
     }
@@ -282,9 +276,13 @@ pub fn dump_payloads(data: &[u8]) -> u64 {
         let restored = other.call(&[b"RESTORE", b"k", b"0", &dump[start..dump.len() - 2]]);
         assert_eq!(restored, b"+OK\r\n", "what DUMP writes is restored");
         // The same records at the same times: equal values make equal digests.
-        assert_eq!(other.engine.digest(), client.engine.digest(), "DUMP changes the value");
+        assert_eq!(
+            other.primary.engine.digest(),
+            client.primary.engine.digest(),
+            "DUMP changes the value"
+        );
         use_every_key(&mut client, &mut signature);
-        client.check_restart();
+        client.check();
     }
     signature.finish()
 }
@@ -300,22 +298,7 @@ pub fn streams(data: &[u8]) -> u64 {
     dump_payloads(&[&[STREAM_KINDS[usize::from(*form) % 3]], rest].concat())
 }
 
-/// Instructions that a script of the fuzzer may run: more would only take longer.
-const SCRIPT_BUDGET: u64 = 2_000_000;
-/// Scripts that one replica runs before a fresh one takes its place.
-const SCRIPTS_IN_A_ROW: u32 = 500;
-
-thread_local! {
-    static LONG_RUNNING: RefCell<(Client, u32)> = RefCell::new((script_client(), 0));
-}
-
-fn script_client() -> Client {
-    let config = EngineConfig { script_budget: SCRIPT_BUDGET, ..config() };
-    Client::of(Engine::new(config))
-}
-
-/// Lua code, up to a NUL, with the rest as its argument: it answers the same on a replica that has run
-/// many scripts as on a fresh one.
+/// Lua code, up to a NUL, with the rest as its argument: a follower comes to the same state without running it.
 pub fn scripts(data: &[u8]) -> u64 {
     let mut signature = Signature::new();
     let end = data.iter().position(|&byte| byte == 0).unwrap_or(data.len());
@@ -323,19 +306,9 @@ pub fn scripts(data: &[u8]) -> u64 {
     let mut eval = Vec::new();
     let args: [&[u8]; 5] = [b"EVAL", script, b"1", b"key", argument];
     encode::command(&mut eval, args.into_iter());
-    let run = |client: &mut Client| {
-        client.apply(b"*1\r\n$8\r\nFLUSHALL\r\n");
-        client.apply_at(1_900_000_000_000, 7, &eval)
-    };
-    let reply = LONG_RUNNING.with_borrow_mut(|(client, scripts)| {
-        if *scripts == SCRIPTS_IN_A_ROW {
-            (*client, *scripts) = (script_client(), 0);
-        }
-        *scripts += 1;
-        run(client)
-    });
-    let fresh = run(&mut script_client());
-    assert_eq!(fresh.escape_ascii().to_string(), reply.escape_ascii().to_string());
+    let mut client = Client::default();
+    let reply = client.call_raw(&eval);
+    client.check();
     let line = reply.iter().position(|&byte| byte == b'\r').unwrap_or(0);
     signature.text(&reply[..line.min(40)]);
     reply::parse(&Bytes::from(reply)).expect("a reply is one whole reply");

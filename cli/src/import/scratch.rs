@@ -3,26 +3,17 @@
 use super::stream::Command;
 use anyhow::bail;
 use bytes::{Bytes, BytesMut};
-use holdfast_engine::{Engine, EngineConfig, LOG_FIRST, Outcomes, ReadOutcome};
-use holdfast_proto::frame::{BatchHeader, ReadOp, RecordHeader, RecordOp};
-use holdfast_proto::ids::WorkerId;
+use holdfast_engine::{Engine, EngineConfig, Standalone};
 use holdfast_proto::resp::encode;
 use holdfast_proto::resp::reply::{Value, decode};
-use holdfast_proto::slot::Slot;
-
-const WORKER: WorkerId = WorkerId(1);
 
 /// Knows only what it is told.
-pub(super) struct Scratch {
-    engine: Engine,
-    seq: u64,
-    time_ms: u64,
-}
+pub(super) struct Scratch(Standalone);
 
 impl Scratch {
     pub(super) fn new(databases: u16, time_ms: u64) -> Self {
         let config = EngineConfig { databases, ..EngineConfig::default() };
-        Self { engine: Engine::new(config), seq: 0, time_ms }
+        Self(Standalone::new(Engine::new(config), time_ms))
     }
 
     /// Executes a command; its error is one.
@@ -30,43 +21,12 @@ impl Scratch {
         let database = u16::try_from(database)?;
         let mut body = Vec::new();
         encode::command(&mut body, command.iter().map(|word| &word[..]));
-        let mut reply = Vec::new();
-        let read =
-            self.engine.read(self.time_ms, database, false, ReadOp::Command, &body, &mut reply);
-        if !matches!(read, ReadOutcome::Done) {
-            reply = self.write(database, &body);
-        }
+        let reply = self.0.call(database, &body);
         match decode(&mut BytesMut::from(&reply[..]))? {
             Some(Value::Error(text)) => bail!("{}", String::from_utf8_lossy(&text)),
             Some(value) => Ok(value),
             None => bail!("the command has no answer"),
         }
-    }
-
-    fn write(&mut self, database: u16, body: &[u8]) -> Vec<u8> {
-        self.seq += 1;
-        let header = RecordHeader {
-            op: RecordOp::Command,
-            flags: 0,
-            db: database,
-            slot: Slot::default(),
-            worker: WORKER,
-            seq: self.seq,
-            first_unacked: self.seq,
-            after: None,
-            tag: self.seq,
-            body_len: body.len() as u32,
-        };
-        let batch = BatchHeader {
-            level: LOG_FIRST,
-            count: 1,
-            time_ms: self.time_ms,
-            seed: self.seq,
-            grow_to: 0,
-        };
-        let mut out = Outcomes::new();
-        self.engine.apply(&batch, 0, &header, body, &mut out);
-        out.iter().next().map(|(_, payload)| payload.to_vec()).unwrap_or_default()
     }
 }
 

@@ -3,14 +3,15 @@
 #![allow(clippy::unwrap_used)] // Helpers of tests are tests.
 
 use bytes::BytesMut;
-use holdfast_engine::{CheckpointStep, DueFields, Engine, EngineConfig, Outcomes, ReadOutcome};
-use holdfast_proto::frame::{AnswerStatus, BatchHeader, ReadOp, RecordHeader, RecordOp};
+use holdfast_engine::{CheckpointStep, DueFields, Engine, EngineConfig, ReadOutcome, Standalone};
+use holdfast_proto::frame::{ReadOp, RecordHeader, RecordOp};
 use holdfast_proto::ids::WorkerId;
 use holdfast_proto::resp::encode;
 use holdfast_proto::resp::reply::{Value, decode};
-use holdfast_proto::slot::Slot;
+
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
+use std::ops::{Deref, DerefMut};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -30,10 +31,8 @@ pub(crate) trait Target {
 
 /// An engine with one worker, in one database at a time.
 pub(crate) struct Local {
-    pub(crate) engine: Engine,
+    shard: Standalone,
     pub(crate) db: u16,
-    pub(crate) time_ms: u64,
-    out: Outcomes,
 }
 
 impl Local {
@@ -42,8 +41,7 @@ impl Local {
     }
 
     pub(crate) fn of(engine: Engine) -> Self {
-        let time_ms = engine.time_ms().max(TIME_MS);
-        Self { engine, db: 0, time_ms, out: Outcomes::new() }
+        Self { shard: Standalone::new(engine, TIME_MS), db: 0 }
     }
 
     pub(crate) fn load(file: impl Read) -> Self {
@@ -57,65 +55,36 @@ impl Local {
         bytes
     }
 
-    fn write(&mut self, body: &[u8]) -> Value {
-        self.time_ms += 1;
-        let (slot, worker) = (Slot::default(), WorkerId(1));
-        let seq = self.engine.lane_next(slot, worker).unwrap_or(1);
-        let header = RecordHeader {
-            op: RecordOp::Command,
-            flags: 0,
-            db: self.db,
-            slot,
-            worker,
-            seq,
-            first_unacked: seq,
-            after: None,
-            tag: seq,
-            body_len: body.len() as u32,
-        };
-        let batch = BatchHeader {
-            level: holdfast_engine::LOG_FIRST,
-            count: 1,
-            time_ms: self.time_ms,
-            seed: seq,
-            grow_to: 0,
-        };
-        self.out.clear();
-        self.engine.apply(&batch, 0, &header, body, &mut self.out);
-        let (completion, payload) = self.out.iter().next().expect("a record is answered");
-        assert_eq!(completion.status, AnswerStatus::Reply);
-        parse(payload)
-    }
-}
-
-impl Local {
     /// Deletes the fields of hashes that are due, as a primary has it done; returns how many.
     pub(crate) fn expire_fields(&mut self) -> usize {
         let mut due = Vec::new();
-        self.engine.due_fields(self.time_ms, 10_000, &mut due);
+        self.shard.engine.due_fields(self.shard.time_ms, 10_000, &mut due);
         for DueFields { db, slot, key, fields } in &due {
             let names = std::iter::once(&key[..]).chain(fields.iter().map(Vec::as_slice));
             let names: Vec<&[u8]> = names.collect();
             let mut body = Vec::new();
             encode::command(&mut body, names.into_iter());
-            let header = RecordHeader {
-                op: RecordOp::ExpireFields,
-                flags: 0,
-                db: *db,
-                slot: *slot,
-                worker: WorkerId::SHARD,
-                seq: 0,
-                first_unacked: 0,
-                after: None,
-                tag: 0,
-                body_len: body.len() as u32,
-            };
-            let (level, time_ms) = (holdfast_engine::LOG_FIRST, self.time_ms);
-            let batch = BatchHeader { level, count: 1, time_ms, seed: 0, grow_to: 0 };
-            self.out.clear();
-            self.engine.apply(&batch, 0, &header, &body, &mut self.out);
+            let header = self.header(RecordOp::ExpireFields);
+            self.send(
+                RecordHeader { db: *db, slot: *slot, worker: WorkerId::SHARD, ..header },
+                &body,
+            );
         }
         due.iter().map(|due| due.fields.len()).sum()
+    }
+}
+
+impl Deref for Local {
+    type Target = Standalone;
+
+    fn deref(&self) -> &Standalone {
+        &self.shard
+    }
+}
+
+impl DerefMut for Local {
+    fn deref_mut(&mut self) -> &mut Standalone {
+        &mut self.shard
     }
 }
 
@@ -127,12 +96,14 @@ impl Target for Local {
         }
         let mut body = Vec::new();
         encode::command(&mut body, args.iter().copied());
-        let mut reply = Vec::new();
-        let read =
-            self.engine.read(self.time_ms, self.db, false, ReadOp::Command, &body, &mut reply);
-        match read {
+        let (shard, mut reply) = (&mut self.shard, Vec::new());
+        match shard.engine.read(shard.time_ms, self.db, false, ReadOp::Command, &body, &mut reply) {
             ReadOutcome::Done | ReadOutcome::Dirty => parse(&reply),
-            ReadOutcome::Expired | ReadOutcome::NotReadOnly => self.write(&body),
+            // Each write takes a millisecond.
+            ReadOutcome::Expired | ReadOutcome::NotReadOnly => {
+                shard.time_ms += 1;
+                parse(&shard.call(self.db, &body))
+            }
         }
     }
 }

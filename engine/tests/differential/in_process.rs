@@ -5,13 +5,11 @@ use super::grammar::Args;
 use super::target::{CLIENTS, Target, parse, wall_clock_ms};
 use bytes::{BufMut, Bytes};
 use holdfast_engine::{
-    Allowance, CheckpointStep, Effect, Engine, EngineConfig, Outcomes, ReadOutcome, Watched, replay,
+    CheckpointStep, Effect, Engine, EngineConfig, Outcomes, ReadOutcome, Standalone, Watched,
 };
 use holdfast_proto::command::{self, UnknownCommand};
 use holdfast_proto::events::EventClasses;
-use holdfast_proto::frame::{
-    AnswerStatus, BatchHeader, ReadOp, RecordHeader, RecordOp, UnblockReason, flags,
-};
+use holdfast_proto::frame::{AnswerStatus, ReadOp, RecordHeader, RecordOp, UnblockReason, flags};
 use holdfast_proto::ids::WorkerId;
 use holdfast_proto::resp::decode::parse_integer;
 use holdfast_proto::resp::{Value, encode, parse_array};
@@ -31,22 +29,20 @@ const CHECKPOINT_STEP_BYTES: usize = 150;
 /// How often a replica was restarted.
 pub(crate) static RESTARTS: AtomicU64 = AtomicU64::new(0);
 
-/// Two engines that apply the same records; the first also answers reads. The second is replaced
-/// now and then by one that was loaded from a checkpoint of the first and caught up.
+/// A primary, and a follower that applies its entries. The follower is replaced now and then by one that was loaded
+/// from a checkpoint of the primary and caught up.
 pub(crate) struct InProcess {
-    engine: Engine,
+    primary: Standalone,
     replica: Engine,
     sessions: Vec<Session>,
     /// Per lane, the next seq.
     seqs: HashMap<Slot, u64>,
-    time_ms: u64,
     batches: u64,
     tags: u64,
     /// Blocked commands: tag and client.
     waiting: HashMap<u64, usize>,
     /// Answers of commands that had been blocked.
     arrived: VecDeque<(usize, Value)>,
-    outcomes: Outcomes,
     restart: Option<Restart>,
     /// Keyspace events of the first engine, if they are watched; the second never watches.
     events: Vec<String>,
@@ -70,30 +66,29 @@ struct Session {
 }
 
 fn apply_entry(replica: &mut Engine, entry: &[u8]) -> Outcomes {
-    let (batch, records) = replay::records(0, entry).expect("an entry has a header");
     let mut outcomes = Outcomes::new();
-    for record in records.map(|record| record.expect("an entry has whole records")) {
-        replica.apply(&batch, record.number, &record.header, record.body, &mut outcomes);
-    }
+    replica.apply_entry(entry, &mut outcomes).expect("a whole entry");
     outcomes
 }
 
 impl InProcess {
     pub(crate) fn new() -> Self {
         let mut this = Self {
-            engine: Engine::new(EngineConfig::default()),
+            primary: Standalone::new(Engine::new(EngineConfig::default()), 0),
             replica: Engine::new(EngineConfig::default()),
             sessions: Vec::new(),
             seqs: HashMap::new(),
-            time_ms: 0,
+
             batches: 0,
             tags: 0,
             waiting: HashMap::new(),
             arrived: VecDeque::new(),
-            outcomes: Outcomes::new(),
+
             restart: None,
             events: Vec::new(),
         };
+        // Without a limit, commands skip their checks of memory.
+        this.primary.allowance.grow_to = u64::MAX / 2;
         this.open_sessions(CLIENTS, false);
         this
     }
@@ -106,7 +101,7 @@ impl InProcess {
     /// Has the first engine gather every keyspace event from now on.
     pub(crate) fn watch_events(&mut self) {
         let all = EventClasses::parse("KEAmn").expect("known letters");
-        self.engine.watch(Watched { events: all, ..Watched::default() });
+        self.primary.engine.watch(Watched { events: all, ..Watched::default() });
     }
 
     /// The events since the last call, as `event db key`.
@@ -263,11 +258,11 @@ impl InProcess {
         loop {
             let Session { db, resp3, .. } = self.sessions[client];
             let mut reply = Vec::new();
-            let now_ms = wall_clock_ms().max(self.time_ms);
-            self.engine.heed_flags(dialect());
-            let outcome = self.engine.read(now_ms, db, resp3, op, body, &mut reply);
+            let now_ms = wall_clock_ms().max(self.primary.time_ms);
+            self.primary.engine.heed_flags(dialect());
+            let outcome = self.primary.engine.read(now_ms, db, resp3, op, body, &mut reply);
             let mut effects = Vec::new();
-            self.engine.take_read_effects(&mut effects);
+            self.primary.engine.take_read_effects(&mut effects);
             self.note_events(effects);
             match outcome {
                 ReadOutcome::Done | ReadOutcome::Dirty => return Some(reply),
@@ -326,37 +321,17 @@ impl InProcess {
         self.apply(&header, body);
     }
 
-    /// Applies one record as a batch of its own, on both engines.
+    /// Executes one request as a batch of its own, and has the follower apply the entry.
     fn apply(&mut self, header: &RecordHeader, body: &[u8]) {
         self.batches += 1;
-        self.time_ms = wall_clock_ms().max(self.time_ms + 1);
-        let seed = self.batches.wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        let batch = BatchHeader {
-            level: holdfast_engine::LEVEL,
-            count: 1,
-            time_ms: self.time_ms,
-            seed,
-            grow_to: 0,
-        };
-        let mut requests = Vec::new();
-        batch.encode(&mut requests);
-        header.encode(&mut requests);
-        requests.extend_from_slice(body);
-        // Without a limit not everything is counted.
-        let allowance = Allowance {
-            is_out_of_memory: false,
-            grow_to: u64::MAX / 2,
-            effects_bytes_max: usize::MAX,
-        };
-        let mut execution = self.engine.begin_batch(requests.into(), batch, allowance);
-        self.outcomes.clear();
-        self.engine.execute(&mut execution, header, body, &mut self.outcomes);
-        let entry = self.engine.end_batch(execution);
-        self.engine.commit_batch();
+        self.primary.time_ms = wall_clock_ms().max(self.primary.time_ms + 1);
+        self.primary.send(*header, body);
+        let entry = self.primary.entry.clone();
         let on_replica = apply_entry(&mut self.replica, &entry);
         let on_replica: Vec<_> = on_replica.iter().map(|(c, p)| (c.clone(), p.to_vec())).collect();
-        let answers: Vec<_> = self.outcomes.iter().map(|(c, p)| (c.clone(), p.to_vec())).collect();
-        let effects = std::mem::take(&mut self.outcomes.effects);
+        let answers: Vec<_> =
+            self.primary.out.iter().map(|(c, p)| (c.clone(), p.to_vec())).collect();
+        let effects = std::mem::take(&mut self.primary.out.effects);
         self.note_events(effects);
         let alike = answers.len() == on_replica.len()
             && answers.iter().zip(&on_replica).all(|((ours, a), (theirs, b))| {
@@ -382,31 +357,35 @@ impl InProcess {
     fn restart_replica(&mut self, entry: Bytes) {
         let Some(restart) = &mut self.restart else {
             if self.batches.is_multiple_of(RESTART_AFTER) {
-                self.engine.checkpoint_begin();
+                self.primary.engine.checkpoint_begin();
                 self.restart = Some(Restart::default());
             }
             return;
         };
         restart.since.push(entry);
-        let step = self.engine.checkpoint_step(CHECKPOINT_STEP_BYTES, &mut restart.file);
+        let step = self.primary.engine.checkpoint_step(CHECKPOINT_STEP_BYTES, &mut restart.file);
         if step == CheckpointStep::More {
             return;
         }
         let Some(Restart { file, since }) = self.restart.take() else { return };
-        assert_eq!(self.engine.digest(), self.replica.digest(), "a replica differs");
+        assert_eq!(self.primary.engine.digest(), self.replica.digest(), "a replica differs");
         let config = EngineConfig::default();
         self.replica = Engine::load(config, &file[..]).expect("a checkpoint loads");
         for entry in since {
             apply_entry(&mut self.replica, &entry);
         }
-        assert_eq!(self.engine.digest(), self.replica.digest(), "a restarted replica differs");
+        assert_eq!(
+            self.primary.engine.digest(),
+            self.replica.digest(),
+            "a restarted replica differs"
+        );
         RESTARTS.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Ends the waits whose time is over.
     pub(crate) fn unblock_due(&mut self) {
-        let now_ms = wall_clock_ms().max(self.time_ms);
-        let due: Vec<_> = self.engine.due_unblocks(now_ms, |_| true).collect();
+        let now_ms = wall_clock_ms().max(self.primary.time_ms);
+        let due: Vec<_> = self.primary.engine.due_unblocks(now_ms, |_| true).collect();
         for (worker, slot, seq) in due {
             let mut body = seq.to_le_bytes().to_vec();
             body.push(UnblockReason::Timeout as u8);
@@ -436,7 +415,7 @@ impl Target for InProcess {
     }
 
     fn check(&mut self) {
-        assert_eq!(self.engine.digest(), self.replica.digest(), "replicas differ");
+        assert_eq!(self.primary.engine.digest(), self.replica.digest(), "replicas differ");
     }
 }
 

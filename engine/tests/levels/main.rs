@@ -1,8 +1,8 @@
-//! Every build applies what was logged under an earlier behaviour level as that level did: the logs in
+//! Every build applies what was logged under an earlier format version as the build that logged it did: the logs in
 //! `recorded/` are replayed, and state and answers must be what they were when they were recorded.
 //!
-//! `HOLDFAST_RECORD_LEVEL=N  cargo test -p holdfast-engine --test levels` records the present level N anew, which is
-//! right only as long as no release knows it .
+//! `HOLDFAST_RECORD_LEVEL=N cargo test -p holdfast-engine --test levels` records the present version N anew, which is
+//! right only as long as no release knows it.
 
 #![allow(clippy::unwrap_used)]
 
@@ -20,9 +20,10 @@ mod target {
 }
 
 use holdfast_engine::{
-    AuditPosition, CheckpointStep, Engine, EngineConfig, LEVEL_MIN, LOG_FIRST, Outcomes,
+    AuditPosition, CheckpointStep, EXECUTE_FIRST, Engine, EngineConfig, LEVEL, Outcomes, Standalone,
 };
 use holdfast_proto::frame::{BATCH_HEADER_LEN, BatchHeader, RecordOp, split_record};
+use holdfast_proto::resp::encode;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -138,6 +139,15 @@ fn folder() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/levels/recorded")
 }
 
+/// A checkpoint, and where its log goes on. In the file: that place (u64), the digest of the answers so far (u32), RDB.
+fn load(path: &Path) -> (Replica, usize) {
+    let file = fs::read(path).unwrap();
+    let (at, file) = file.split_first_chunk::<8>().unwrap();
+    let (answers, file) = file.split_first_chunk::<4>().unwrap();
+    let engine = Engine::load(EngineConfig::default(), file).unwrap();
+    (Replica::of(engine, u32::from_le_bytes(*answers)), u64::from_le_bytes(*at) as usize)
+}
+
 fn on_large_stack(test: impl FnOnce() + Send + 'static) {
     std::thread::Builder::new().stack_size(STACK_BYTES).spawn(test).unwrap().join().unwrap();
 }
@@ -145,13 +155,12 @@ fn on_large_stack(test: impl FnOnce() + Send + 'static) {
 #[test]
 fn recorded_logs_give_the_same_states_and_answers() {
     on_large_stack(|| {
-        if std::env::var("HOLDFAST_RECORD_LEVEL").is_ok_and(|level| level == LOG_FIRST.to_string())
-        {
+        if std::env::var("HOLDFAST_RECORD_LEVEL").is_ok_and(|level| level == LEVEL.to_string()) {
             record::write(&folder());
         }
-        for earlier in LEVEL_MIN..=LOG_FIRST {
+        for earlier in EXECUTE_FIRST..=LEVEL {
             assert!(
-                folder().join(format!("level-{earlier}-1.log")).exists(),
+                folder().join(format!("level-{earlier}.log")).exists(),
                 "level {earlier} is not recorded"
             );
         }
@@ -162,18 +171,46 @@ fn recorded_logs_give_the_same_states_and_answers() {
             let log = Recording { bytes: fs::read(&path).unwrap() };
             assert!(log.replay(&name, &mut Replica::new(), 0) >= 10, "{name} is not whole");
             // From a checkpoint that the recording build wrote in the middle.
-            let file = fs::read(path.with_extension("checkpoint")).unwrap();
-            let (at, file) = file.split_first_chunk::<8>().unwrap();
-            let (answers, file) = file.split_first_chunk::<4>().unwrap();
-            let engine = Engine::load(EngineConfig::default(), file).unwrap();
-            let mut replica = Replica::of(engine, u32::from_le_bytes(*answers));
-            let at = u64::from_le_bytes(*at) as usize;
+            let (mut replica, at) = load(&path.with_extension("checkpoint"));
             assert!(
                 log.replay(&name, &mut replica, at) >= 5,
                 "{name}: no checkpoint in the middle"
             );
         }
     });
+}
+
+/// The digests are those of the engines that wrote the files. They cover keys, lanes, waiters, scripts and libraries.
+#[test]
+fn checkpoints_from_before_the_oldest_entry_format_load_whole() {
+    for (name, digest) in [
+        ("33-1", 0x9d32c7c53937093b656c9888731e397e),
+        ("33-2", 0xfaab6882611e42753b780a2ca8db3170),
+        ("34-1", 0x0b87ed5580182474d9e5282f60154ad3),
+        ("34-2", 0x06d94c2ecc87c3bccf0b0cfa94b98408),
+        ("34-3", 0x76dc1a2f4ce76747d94fb72aba99ea9d),
+    ] {
+        let engine = load(&folder().join(format!("level-{name}.checkpoint"))).0.engine;
+        assert_eq!(u128::from_le_bytes(engine.digest()), digest, "{name}");
+    }
+}
+
+#[test]
+fn the_code_and_waiters_of_an_old_checkpoint_go_on_working() {
+    let mut shard = Standalone::new(load(&folder().join("level-34-3.checkpoint")).0.engine, 0);
+    let mut answers = |command: &str| {
+        let mut body = Vec::new();
+        encode::command(
+            &mut body,
+            command.split(' ').map(str::as_bytes).collect::<Vec<_>>().into_iter(),
+        );
+        shard.send(shard.header(RecordOp::Command), &body);
+        String::from_utf8_lossy(&shard.out.buf).trim_end().replace("\r\n", " ")
+    };
+    assert_eq!(answers("EVALSHA 59b6ab2fbe0ee4b25733de0f62e6cda4899ef8e9 0"), ":7");
+    assert_eq!(answers("FCALL f 0"), ":8");
+    assert_eq!(answers("RPUSH q x"), ":1 *2 $1 q $1 x");
+    assert_eq!(answers("XADD s 2-2 f v"), "$3 2-2 *1 *2 $1 s *1 *2 $3 2-2 *2 $1 f $1 v");
 }
 
 /// What the recorder makes is worth replaying, and this build agrees with itself.

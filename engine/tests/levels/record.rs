@@ -3,8 +3,8 @@
 
 use super::grammar::{Args, Family, Generator, families};
 use super::{Recording, Replica};
-use holdfast_engine::{AuditPosition, DueFields, EngineLimits, LOG_FIRST, NO_GROWTH};
-use holdfast_proto::frame::{BatchHeader, RecordHeader, RecordOp, UnblockReason, flags};
+use holdfast_engine::{AuditPosition, DueFields, EngineLimits, LEVEL, NO_GROWTH, Standalone};
+use holdfast_proto::frame::{RecordHeader, RecordOp, UnblockReason, flags};
 use holdfast_proto::ids::WorkerId;
 use holdfast_proto::resp::encode;
 use holdfast_proto::rng::Rng;
@@ -15,9 +15,8 @@ use prost::Message;
 use std::fs;
 use std::path::Path;
 
-/// Commands of one log: some 150 KB.
-const COMMANDS: usize = 2500;
-const SEEDS: [u64; 2] = [1, 2];
+/// Commands of one log: some 800 KB.
+const COMMANDS: usize = 3200;
 /// Cluster time at the beginning: 2033.
 pub(super) const TIME_MS: u64 = 2_000_000_000_000;
 const WORKERS: usize = 3;
@@ -27,7 +26,23 @@ const NOTED_EVERY: usize = 60;
 const FIRST_MOVED: u32 = 8192;
 const FROZEN_FOR: usize = 30;
 
-const SCRIPTS: &str = include_str!("../scripts/scripts.txt");
+/// `#` stands for a small number, `_` for a space within an argument.
+const SCRIPTING: &[&str] = &[
+    "SCRIPT LOAD return_#",
+    "SCRIPT FLUSH",
+    "FUNCTION DELETE l#",
+    "FCALL f# 1 s1",
+    "FCALL f# 1 s2",
+    "PUBLISH news #",
+    "BLPOP q# q# 0",
+    "BLMOVE q# q# LEFT RIGHT #",
+    "BZPOPMIN p# #",
+    "RPUSH q# # #",
+    "ZADD p# # m#",
+    "SET short# # PX #",
+    "APPEND short# x",
+    "SUNIONSTORE short# short# short#",
+];
 
 /// A checkpoint taken on the way.
 pub(super) struct Checkpoint {
@@ -39,14 +54,12 @@ pub(super) struct Checkpoint {
 
 pub(super) fn write(folder: &Path) {
     fs::create_dir_all(folder).unwrap();
-    for seed in SEEDS {
-        let (log, checkpoint) = record(seed, COMMANDS);
-        let path = folder.join(format!("level-{LOG_FIRST}-{seed}.log"));
-        fs::write(&path, &log.bytes).unwrap();
-        let head = [&(checkpoint.at as u64).to_le_bytes()[..], &checkpoint.answers.to_le_bytes()];
-        let bytes = [head.concat(), checkpoint.file].concat();
-        fs::write(path.with_extension("checkpoint"), bytes).unwrap();
-    }
+    let (log, checkpoint) = record(1, COMMANDS);
+    let path = folder.join(format!("level-{LEVEL}.log"));
+    fs::write(&path, &log.bytes).unwrap();
+    let head = [&(checkpoint.at as u64).to_le_bytes()[..], &checkpoint.answers.to_le_bytes()];
+    let bytes = [head.concat(), checkpoint.file].concat();
+    fs::write(path.with_extension("checkpoint"), bytes).unwrap();
 }
 
 pub(super) fn record(seed: u64, commands: usize) -> (Recording, Checkpoint) {
@@ -54,6 +67,7 @@ pub(super) fn record(seed: u64, commands: usize) -> (Recording, Checkpoint) {
     primary.delete_long_names();
     primary.overrun();
     primary.unpack();
+    primary.refuse_with_expired_keys();
     let mut checkpoint = None;
     for number in 0..commands {
         primary.next_command();
@@ -62,13 +76,17 @@ pub(super) fn record(seed: u64, commands: usize) -> (Recording, Checkpoint) {
         }
         if number % NOTED_EVERY == 0 {
             primary.do_duties();
-            primary.log.note(&primary.replica.outcome());
+            primary.note_outcome();
         }
         if number == commands / 2 + FROZEN_FOR {
             let owned = vec![v1::SlotRange { first: 0, last: FIRST_MOVED - 1 }];
             primary.move_slots(Action::Settle(v1::SettleSlots { owned }), 1);
         }
         if number == commands / 2 {
+            primary.add_of_client(
+                RecordOp::Command,
+                encoded(&["BLPOP", "{06S}q", "0"].map(Vec::from).into()),
+            );
             primary.end_entry();
             primary.stage();
             primary.move_slots(Action::Freeze(v1::FreezeSlots {}), 0);
@@ -77,45 +95,47 @@ pub(super) fn record(seed: u64, commands: usize) -> (Recording, Checkpoint) {
         }
     }
     primary.end_entry();
-    primary.log.note(&primary.replica.outcome());
+    primary.note_outcome();
     (primary.log, checkpoint.unwrap())
 }
 
-/// Proposes and applies.
+/// Executes, and has a follower apply each entry. What the follower makes of them is recorded.
 struct Primary {
+    shard: Standalone,
     replica: Replica,
     rng: Rng,
     families: Vec<Family>,
-    scripts: Vec<&'static str>,
-    time_ms: u64,
+
     /// The last number of each worker's lane.
     seqs: [u64; WORKERS],
-    records: Vec<u8>,
-    count: u32,
-    grow_to: u64,
+    requests: Vec<(RecordHeader, Vec<u8>)>,
+    /// How much the data may grow by each entry.
+    room: u64,
     log: Recording,
 }
 
 impl Primary {
     fn new(seed: u64) -> Self {
         Self {
+            shard: Standalone::new(Replica::new().engine, TIME_MS),
             replica: Replica::new(),
             rng: Rng::new(seed),
             families: families("", |_| true),
-            scripts: SCRIPTS.split("\n----\n").filter(|s| !s.trim().is_empty()).collect(),
-            time_ms: TIME_MS,
+
             seqs: [0; WORKERS],
-            records: Vec::new(),
-            count: 0,
-            grow_to: 0,
+            requests: Vec::new(),
+            room: u64::MAX / 2,
             log: Recording::default(),
         }
     }
 
     fn next_command(&mut self) {
-        let (op, body) = match self.rng.index(20) {
-            0 => (RecordOp::Exec, self.transaction()),
-            1 | 2 => (RecordOp::Command, encoded(&self.script())),
+        let (op, body) = match self.rng.index(40) {
+            0..3 => (RecordOp::Exec, self.transaction()),
+            3..7 => (RecordOp::Command, encoded(&self.script())),
+            7..12 => (RecordOp::Command, encoded(&self.scripting())),
+            12 => (RecordOp::Command, encoded(&self.library())),
+            13 => return self.end_a_wait(),
             _ => (RecordOp::Command, encoded(&self.command())),
         };
         self.add_of_client(op, body);
@@ -144,7 +164,7 @@ impl Primary {
             self.add_of_client(RecordOp::Command, encoded(&args));
         }
         self.end_entry();
-        self.time_ms += 2;
+        self.shard.time_ms += 2;
         for (op, names) in [
             (RecordOp::Expire, vec![&due]),
             (RecordOp::Evict, vec![&victim]),
@@ -166,18 +186,41 @@ impl Primary {
             "HEXPIRE {06S}h 9 FIELDS 1 f",
             "HGETEX {06S}h EX 9 FIELDS 1 g",
         ];
-        for (commands, grow_to) in [(made, 0), (adding, NO_GROWTH), (adding, NO_GROWTH + 1)] {
+        for (commands, room) in [(made, self.room), (adding, 0), (adding, 1)] {
             for command in commands {
                 self.add_of_client(
                     RecordOp::Command,
                     encoded(&command.split(' ').map(Vec::from).collect()),
                 );
             }
-            self.grow_to = grow_to;
-            self.end_entry();
+            self.end_entry_within(room);
         }
-        // Without a limit not everything is counted, and the count is part of what is noted.
-        self.grow_to = u64::MAX;
+    }
+
+    /// The removals of a refused command are logged.
+    fn refuse_with_expired_keys(&mut self) {
+        for (command, room) in
+            [("SET {06S}due v PX 1", self.room), ("SETRANGE {06S}due 99999 x", 999)]
+        {
+            self.shard.time_ms += 2;
+            let args = command.split(' ').map(Vec::from).collect();
+            self.add_of_client(RecordOp::Command, encoded(&args));
+            self.end_entry_within(room);
+        }
+        assert!(self.shard.out.buf.starts_with(b"-OOM"));
+    }
+
+    /// Or suspends it.
+    fn end_a_wait(&mut self) {
+        use UnblockReason::{Error, Gone, Suspended};
+        self.end_entry();
+        let waiters: Vec<_> = self.shard.engine.waiters_of_absent(&[]).collect();
+        let Some(&(worker, _, seq, tag)) = waiters.get(self.rng.index(waiters.len() + 1)) else {
+            return;
+        };
+        let reason = [Error, Gone, Suspended][self.rng.index(3)];
+        let body = [&seq.to_le_bytes()[..], &[reason as u8], &tag.to_le_bytes()].concat();
+        self.add(RecordOp::Unblock, 0, WorkerId::SHARD, 0, worker.0, &body);
     }
 
     /// Values that cannot be packed any more count for that.
@@ -220,7 +263,7 @@ impl Primary {
                 len_max: if offset == 0 { 999 } else { 60 },
                 libraries: false,
             };
-            let piece = source.replica.engine.export(self.time_ms, &step, &fetch).unwrap();
+            let piece = source.shard.engine.export(self.shard.time_ms, &step, &fetch).unwrap();
             offset += piece.data.len() as u64;
             self.move_slots(Action::Stage(piece), 0);
         }
@@ -240,10 +283,6 @@ impl Primary {
         self.add(RecordOp::MoveSlots, 0, WorkerId::SHARD, 0, 0, &step.encode_to_vec());
         self.end_entry();
         assert_eq!(self.replica.engine.slots_epoch(), slots_epoch);
-        // What the frozen shard has refused has no place in its lane.
-        for (worker, seq) in (1..).map(WorkerId).zip(&mut self.seqs) {
-            *seq = self.replica.engine.lane_next(Slot::default(), worker).unwrap() - 1;
-        }
     }
 
     fn command(&mut self) -> Args {
@@ -252,10 +291,36 @@ impl Primary {
         generator.command(&self.families[at])
     }
 
+    /// Passes its arguments on as commands, so that its effects are of all families.
     fn script(&mut self) -> Args {
-        let script = self.scripts[self.rng.index(self.scripts.len())];
-        let args = ["eval", script, "2", "s1", "h1", "7", "x"];
-        args.iter().map(|arg| arg.as_bytes().to_vec()).collect()
+        const SCRIPT: &str = "local at, last = 1 while at <= #ARGV do local count = tonumber(ARGV[at]) \
+            last = redis.pcall(unpack(ARGV, at + 1, at + count)) at = at + count + 1 end return last";
+        let mut args = vec!["EVAL".into(), SCRIPT.into(), "0".into()];
+        for _ in 0..=self.rng.index(3) {
+            let command = self.command();
+            args.push(command.len().to_string().into());
+            args.extend(command);
+        }
+        args
+    }
+
+    fn scripting(&mut self) -> Args {
+        let command = SCRIPTING[self.rng.index(SCRIPTING.len())];
+        let mut fill = |letter| match letter {
+            b'#' => b'1' + self.rng.index(3) as u8,
+            b'_' => b' ',
+            other => other,
+        };
+        command.split(' ').map(|word| word.bytes().map(&mut fill).collect()).collect()
+    }
+
+    fn library(&mut self) -> Args {
+        let number = 1 + self.rng.index(3);
+        let code = format!(
+            "#!lua name=l{number}\nredis.register_function('f{number}', \
+             function(keys) return redis.call('append', keys[1], {number}) end)"
+        );
+        ["FUNCTION", "LOAD", "REPLACE", &code].map(Vec::from).into()
     }
 
     fn transaction(&mut self) -> Vec<u8> {
@@ -270,22 +335,22 @@ impl Primary {
     /// What time demands, and now and then more.
     fn do_duties(&mut self) {
         self.end_entry();
-        self.time_ms += self.rng.index(3000) as u64;
+        self.shard.time_ms += self.rng.index(3000) as u64;
         let waits: Vec<_> =
-            self.replica.engine.due_unblocks(self.time_ms, |_| true).take(100).collect();
+            self.shard.engine.due_unblocks(self.shard.time_ms, |_| true).take(100).collect();
         for (worker, slot, seq) in waits {
             assert_eq!(slot, Slot::default());
             let body = [&seq.to_le_bytes()[..], &[UnblockReason::Timeout as u8]].concat();
             self.add(RecordOp::Unblock, 0, WorkerId::SHARD, 0, worker.0, &body);
         }
         let mut due = Vec::new();
-        self.replica.engine.due_expired(self.time_ms, 1000, &mut due);
+        self.shard.engine.due_expired(self.shard.time_ms, 1000, &mut due);
         for (db, _, key) in due.into_iter().filter(|(db, ..)| *db == 0) {
             assert_eq!(db, 0);
             self.add(RecordOp::Expire, 0, WorkerId::SHARD, 0, 0, &encoded(&vec![key]));
         }
         let mut fields = Vec::new();
-        self.replica.engine.due_fields(self.time_ms, 1000, &mut fields);
+        self.shard.engine.due_fields(self.shard.time_ms, 1000, &mut fields);
         for DueFields { key, fields, .. } in fields.into_iter().filter(|due| due.db == 0) {
             let names = std::iter::once(key.to_vec()).chain(fields).collect();
             self.add(RecordOp::ExpireFields, 0, WorkerId::SHARD, 0, 0, &encoded(&names));
@@ -316,7 +381,7 @@ impl Primary {
     fn add(&mut self, op: RecordOp, flags: u8, worker: WorkerId, seq: u64, tag: u64, body: &[u8]) {
         let (slot, body_len) = (Slot::default(), body.len() as u32);
         let first_unacked = seq.saturating_sub(2);
-        RecordHeader {
+        let header = RecordHeader {
             op,
             flags,
             db: 0,
@@ -327,30 +392,39 @@ impl Primary {
             after: None,
             tag,
             body_len,
-        }
-        .encode(&mut self.records);
-        self.records.extend_from_slice(body);
-        self.count += 1;
+        };
+        self.requests.push((header, body.to_vec()));
     }
 
     fn end_entry(&mut self) {
-        if self.count == 0 {
+        let room = if self.rng.one_in(20) { self.rng.index(200) as u64 } else { self.room };
+        // A script that runs out of memory half-way would leave the primary stale.
+        let is_plain = |(header, body): &(RecordHeader, Vec<u8>)| {
+            header.op == RecordOp::Command && !holdfast_engine::may_run_script(header.op, body)
+        };
+        let may_be_short = self.log.bytes.len() > 50_000 && self.requests.iter().all(is_plain);
+        self.end_entry_within(if may_be_short { room } else { self.room });
+    }
+
+    fn end_entry_within(&mut self, room: u64) {
+        if self.requests.is_empty() {
             return;
         }
-        self.time_ms += self.rng.index(20) as u64;
-        let (count, time_ms) = (std::mem::take(&mut self.count), self.time_ms);
-        let mut entry = Vec::new();
-        BatchHeader {
-            level: LOG_FIRST,
-            count,
-            time_ms,
-            seed: self.rng.draw(),
-            grow_to: self.grow_to,
+        self.shard.time_ms += self.rng.index(20) as u64;
+        self.shard.allowance.grow_to =
+            if room == 0 { NO_GROWTH } else { self.shard.engine.growth() + room };
+        self.shard.send_batch(&std::mem::take(&mut self.requests));
+        self.replica.apply(&self.shard.entry);
+        self.log.push(&self.shard.entry);
+        // A request that was deferred or met a frozen slot has no place in its lane.
+        for (worker, seq) in (1..).map(WorkerId).zip(&mut self.seqs) {
+            *seq = self.shard.engine.lane_next(Slot::default(), worker).unwrap_or(1) - 1;
         }
-        .encode(&mut entry);
-        entry.append(&mut self.records);
-        self.replica.apply(&entry);
-        self.log.push(&entry);
+    }
+
+    fn note_outcome(&mut self) {
+        assert_eq!(self.shard.engine.digest(), self.replica.engine.digest());
+        self.log.note(&self.replica.outcome());
     }
 }
 

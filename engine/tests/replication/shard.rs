@@ -179,10 +179,8 @@ impl Shard {
 }
 
 pub(crate) fn apply(engine: &mut Engine, entry: &[u8]) -> Outcomes {
-    let ((batch, records), mut out) = (replay::records(0, entry).unwrap(), Outcomes::new());
-    for record in records.map(Result::unwrap) {
-        engine.apply(&batch, record.number, &record.header, record.body, &mut out);
-    }
+    let mut out = Outcomes::new();
+    engine.apply_entry(entry, &mut out).unwrap();
     out
 }
 
