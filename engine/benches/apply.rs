@@ -174,7 +174,9 @@ impl Bench {
                 lookahead.advance(engine);
                 match &mut execution {
                     Some(execution) => engine.execute(execution, &header, body, &mut out),
-                    None => engine.apply(&batch, number, &header, body, &mut out),
+                    None => engine
+                        .apply(&batch, number, &header, body, &mut out)
+                        .expect("of this build"),
                 }
             }
             if let Some(execution) = execution {

@@ -55,8 +55,8 @@ impl Engine {
         let mut digest = Digest::new();
         if from == AuditPosition::default() {
             self.digest_rest(&mut digest);
-            // Where a primary executes first, the count is each replica's own.
-            digest.number(if self.space.executes_first() { 0 } else { self.space.growth.taken });
+            // Format version 35 has a number here that is always 0.
+            digest.number(0);
         }
         let mut left = budget;
         let AuditPosition { db, slot, mut cursor } = from;
@@ -146,14 +146,6 @@ mod tests {
         engine.checkpoint_begin();
         while engine.checkpoint_step(1 << 20, &mut file) == CheckpointStep::More {}
         Engine::load(engine.cfg.clone(), file.as_slice()).unwrap()
-    }
-
-    #[test]
-    fn replicas_that_would_refuse_different_writes_differ() {
-        let mut engine = Engine::new(EngineConfig::default());
-        let before = parts(&engine);
-        engine.space.growth.taken += 1;
-        assert_ne!(parts(&engine), before);
     }
 
     #[test]

@@ -104,7 +104,7 @@ impl Waiter {
         if self.command.len() <= SHORT_BYTES { 0 } else { 3 * self.command.len() }
     }
 
-    /// As [`growth`](crate::growth).
+    /// What it asks of the [memory limit](crate::growth).
     pub(crate) fn counted(&self) -> usize {
         self.command.len() * 2 + 256 + self.request.keys.len() * 256
     }
@@ -148,10 +148,6 @@ pub(crate) struct Waiters {
     looking: Vec<u64>,
     /// Those whose tag, suspension or time to be looked at the current record has changed.
     updated: BTreeSet<u64>,
-    /// While a waiter runs: the bytes that those of this record may still claim, or get for their groups.
-    pub(crate) claims_left: Option<usize>,
-    /// When one has run: the elements of wide entries of streams that it went through, and what its names are worth in those.
-    pub(crate) passed: usize,
 }
 
 impl Waiters {
@@ -373,11 +369,6 @@ impl Waiters {
     /// Removes all waiters of a worker; returns them in the order in which they blocked.
     pub(crate) fn remove_worker(&mut self, worker: WorkerId) -> Vec<Waiter> {
         self.remove_where(|waiter| waiter.name.worker == worker)
-    }
-
-    /// Removes all waiters; returns them in the order in which they blocked.
-    pub(crate) fn remove_everyone(&mut self) -> Vec<Waiter> {
-        self.remove_where(|_| true)
     }
 
     /// Removes some; returns them in the order in which they blocked.

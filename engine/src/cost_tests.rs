@@ -1,46 +1,7 @@
 //! What commands may cost in time and memory.
 
 use super::*;
-
-#[test]
-fn what_commands_look_at_costs_scripts_something() {
-    let mut client = Client::new();
-    let members: String = (0..1000).map(|member| format!(" {member}")).collect();
-    client.run(&format!("SADD s{members}"));
-    client.run(&format!("SET t {}", "x".repeat(1 << 20)));
-    for entry in 1..=100 {
-        client.run(&format!("XADD x {entry} f v"));
-    }
-    let clock = Clock { now_ms: client.time_ms, applied_ms: 0, apply: true, script: true };
-    let mut cost = |command: &str| {
-        let args: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
-        let spec = holdfast_proto::command::lookup(args[0]).unwrap();
-        command::cost::of(&mut client.engine.space.keys(0, clock), spec, &args)
-    };
-    for command in ["SDIFFCARD 1 s", "SUNIONCARD 2 none s"] {
-        assert_eq!(cost(command), 20_000, "{command}");
-    }
-    for command in ["DIGEST t", "DELEX t IFDEQ 0123456789abcdef", "SET t v IFEQ w"] {
-        assert_eq!(cost(command), 8 << 10, "{command}");
-    }
-    assert_eq!(cost("SET t v"), 0);
-    assert_eq!(cost("XADD x ACKED MAXLEN 1 * f v"), 2000);
-    assert_eq!(cost("XADD x * f v"), 0);
-}
-
-#[test]
-fn a_short_command_cannot_ask_for_minutes_of_work() {
-    let mut client = Client::new();
-    let members: String = (0..2000).map(|number| format!(" m{number}")).collect();
-    client.run(&format!("SADD big{members}"));
-    assert_eq!(client.run("SUNIONSTORE out big big big big"), ":2000\r\n");
-    for command in ["SUNIONSTORE out", "SINTERCARD 3000", "ZUNIONSTORE out 3000"] {
-        let reply = client.run(&format!("{command}{}", " big".repeat(3000)));
-        assert!(reply.contains("named too often"), "{command}: {reply}");
-    }
-    client.run("SADD small m1 m2 other");
-    assert_eq!(client.run(&format!("SDIFFSTORE out big{}", " small".repeat(3000))), ":1998\r\n");
-}
+use crate::table::Keyed;
 
 #[test]
 fn a_read_gives_a_pattern_up_that_would_take_minutes() {
@@ -60,136 +21,6 @@ fn a_read_gives_a_pattern_up_that_would_take_minutes() {
 }
 
 #[test]
-fn a_search_that_is_given_up_costs_the_same_whatever_it_has_met() {
-    let charged = |others: &[&str]| {
-        let mut client = Client::new();
-        for key in others.iter().chain([&&*"a".repeat(200)]) {
-            client.run(&format!("SET {key} 1"));
-        }
-        let pattern = format!("*[{}]", "b".repeat(1 << 20));
-        let clock = Clock { now_ms: client.time_ms, applied_ms: 0, apply: true, script: true };
-        let (mut out, limits) = (Vec::new(), client.engine.cfg.limits);
-        let mut ctx = command::Ctx {
-            keys: client.engine.space.keys(0, clock),
-            reply: crate::reply::Reply::new(&mut out, false),
-            rng: crate::random::Rng::new(0, 0, 0),
-            limits: &limits,
-            in_exec: true,
-            out_of_memory: false,
-            blocked: None,
-        };
-        command::lookup(b"keys", crate::LOG_FIRST)
-            .unwrap()
-            .run(&mut ctx, &[b"keys", pattern.as_bytes()]);
-        client.engine.space.charged
-    };
-    assert_eq!(charged(&[]), charged(&["b", "{b}b", "{f}b", "{s}b"]));
-}
-
-#[test]
-fn the_patterns_of_a_transaction_share_one_bound() {
-    let mut client = Client::new();
-    client.run(&format!("SET {} 1", "a".repeat(100)));
-    let slow = format!("KEYS *[{}]", "b".repeat(1 << 20));
-    let refused = format!("-{}\r\n", holdfast_proto::glob::TOO_SLOW);
-    let answers = client.exec(&[], &[&slow, &slow, &slow, "SET k 1", "KEYS *k"]);
-    assert_eq!(answers[0].2, format!("*5\r\n*0\r\n{refused}{refused}+OK\r\n*1\r\n$1\r\nk\r\n"));
-    assert_eq!(client.exec(&[], &[&slow])[0].2, "*1\r\n*0\r\n");
-}
-
-#[test]
-fn the_reads_that_a_replica_leaves_out_of_a_transaction_change_nothing() {
-    let [mut patient, mut hurried] = [(); 2].map(|()| Client::new());
-    hurried.engine.heed(Arc::new(crate::Overdue::always()));
-    let commands =
-        ["LRANGE l 0 0", "LCS a due LEN", "GET a", "LINDEX l 0", "SUNION s", "EVAL_RO return(1) 0"];
-    let [all, some] = [&mut patient, &mut hurried].map(|client| {
-        for command in ["RPUSH l x", "SET a 1", "SET due 1 PX 5", "SADD s m", "PEXPIRE s 5"] {
-            client.run(command);
-        }
-        client.time_ms += 10;
-        client.exec(&[], &[&commands[..], &["INCR a"]].concat()).remove(0).2
-    });
-    let (x, out) = ("$1\r\nx\r\n", format!("-{}\r\n", crate::overdue::LEFT_OUT));
-    assert_eq!(all, format!("*7\r\n*1\r\n{x}:0\r\n$1\r\n1\r\n{x}*0\r\n:1\r\n:2\r\n"));
-    assert_eq!(some, format!("*7\r\n*1\r\n{x}{out}$1\r\n1\r\n{out}{out}:1\r\n:2\r\n"));
-    assert_eq!(patient.engine.digest(), hurried.engine.digest());
-    assert_eq!(patient.run("DBSIZE"), hurried.run("DBSIZE"));
-    let many = hurried.exec(&[], &["LINDEX l 0"; 1002]).remove(0).2;
-    assert!(many.ends_with(&format!("{x}{out}{out}")));
-}
-
-#[test]
-fn only_the_transaction_that_was_meant_is_overdue() {
-    let (mut client, overdue) = (Client::new(), Arc::new(crate::Overdue::default()));
-    client.engine.heed(Arc::clone(&overdue));
-    client.exec(&[], &["SUNION s"]);
-    assert!(!overdue.has_read() && overdue.declare(overdue.transaction()));
-    assert_eq!(client.exec(&[], &["SUNION s"])[0].2, "*1\r\n*0\r\n");
-}
-
-#[test]
-fn only_the_transaction_that_was_meant_is_broken_off() {
-    let (mut client, overdue) = (Client::new(), Arc::new(crate::Overdue::default()));
-    client.engine.heed(Arc::clone(&overdue));
-    client.exec(&[], &["INCR n"]);
-    assert!(!overdue.break_off(overdue.transaction()), "it has ended");
-    assert_eq!(client.exec(&[], &["INCR n"])[0].2, "*1\r\n:2\r\n");
-    assert!(!client.engine.is_torn() && overdue.break_off(overdue.transaction() + 1));
-    assert_eq!(client.exec(&[], &["INCR n"])[0].2, "*1\r\n");
-    assert!(client.engine.is_torn());
-}
-
-#[test]
-fn a_script_of_the_log_that_is_broken_off_tears_the_state() {
-    let (mut client, busy) = (Client::new(), Arc::new(crate::BusyScript::default()));
-    client.engine.report_scripts_to(Arc::clone(&busy));
-    let watchdog = std::thread::spawn(move || {
-        while !busy.run().is_some_and(|run| !busy.break_off(run + 1) && busy.break_off(run)) {
-            std::thread::yield_now();
-        }
-    });
-    let endless = "EVAL redis.call('incr','n');while(true)do\tend 0";
-    // It may use up its budget before the other thread gets a processor.
-    while !watchdog.is_finished() && !client.engine.is_torn() {
-        client.exec(&[], &[endless]);
-    }
-    assert!(client.engine.is_torn());
-}
-
-#[test]
-fn a_transaction_that_would_store_the_same_for_minutes_is_not_begun() {
-    let mut client = Client::new();
-    let members: String = (0..20_000).map(|number| format!(" m{number}")).collect();
-    for command in ["SETRANGE long 16000000 x", &format!("SADD big{members}"), "SADD small m1"] {
-        client.run(command);
-    }
-    let mut is_refused = |before: &str, command: &str, times: usize| {
-        let commands = [&[before][..], &vec![command; times]].concat();
-        client.exec(&[], &commands)[0].2.starts_with("-EXECABORT")
-    };
-    for command in [
-        "BITOP NOT d long",
-        "COPY big d REPLACE",
-        "SORT big ALPHA STORE d",
-        "SUNIONSTORE d small big",
-        "SDIFFSTORE d big small",
-        "ZINTERSTORE d 2 big big",
-    ] {
-        assert!(is_refused("INCR n", command, 5000), "{command}");
-        assert!(is_refused("BITOP NOT d big", command, 5000), "{command}");
-        assert!(!is_refused("DEL d", command, 3), "{command}");
-        assert!(!is_refused("SELECT 1", command, 5000), "{command}");
-    }
-    for command in ["SINTERSTORE d big small", "SDIFFSTORE d small big", "BITOP"] {
-        assert!(!is_refused("DEL d", command, 5000), "{command}");
-    }
-    assert_eq!(client.run("EXISTS n"), ":0\r\n");
-    client.run(&format!("SADD wide {}", "m".repeat(1 << 20)));
-    assert!(client.run(&format!("SINTERCARD 5000{}", " wide".repeat(5000))).contains("too often"));
-}
-
-#[test]
 fn only_fast_commands_on_small_values_are_cheap() {
     let mut client = Client::new();
     let members: String = (0..2000).map(|number| format!(" m{number}")).collect();
@@ -200,7 +31,11 @@ fn only_fast_commands_on_small_values_are_cheap() {
         let mut request = Vec::new();
         let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
         holdfast_proto::resp::encode::command(&mut request, words.into_iter());
-        client.engine.is_cheap(crate::Coming { db: 0, slot: Slot::default(), request: &request })
+        client.shard.engine.is_cheap(crate::Coming {
+            db: 0,
+            slot: Slot::default(),
+            request: &request,
+        })
     };
     for command in ["SET new 1", "get new", "HGET small f", "SET small 1"] {
         assert!(is_cheap(command), "{command}");
@@ -249,7 +84,7 @@ fn a_short_command_cannot_ask_for_gigabytes() {
 #[test]
 fn memory_returns_to_where_it_was() {
     let mut client = Client::new();
-    let empty = client.engine.space.memory();
+    let empty = client.shard.engine.space.memory();
     for round in 0..4 {
         // In one slot: its table grows and shrinks, and lookups finish what growing began.
         let tag = if round % 2 == 0 { "" } else { "{t}" };
@@ -268,21 +103,20 @@ fn memory_returns_to_where_it_was() {
             client.run(&format!("SET {tag}s{key} short KEEPTTL"));
             client.run(&format!("PERSIST {tag}s{}", key / 2));
         }
-        assert!(client.engine.space.memory() > empty + 30_000);
+        assert!(client.shard.engine.space.memory() > empty + 30_000);
         if round == 0 {
             client.run("FLUSHALL");
         } else {
             let mut keys = Vec::new();
-            for (_, entry) in client.engine.space.dbs[0].iter() {
-                use crate::table::Keyed;
+            for (_, entry) in client.shard.engine.space.dbs[0].iter() {
                 keys.push(String::from_utf8(entry.key().to_vec()).unwrap());
             }
             for key in keys {
                 client.run(&format!("DEL {key}"));
             }
         }
-        assert_eq!(client.engine.space.memory(), empty, "round {round}");
-        assert_eq!(client.engine.expires_count(0), 0);
+        assert_eq!(client.shard.engine.space.memory(), empty, "round {round}");
+        assert_eq!(client.shard.engine.expires_count(0), 0);
     }
 }
 
@@ -296,43 +130,6 @@ fn a_wide_entry_is_counted_once() {
 }
 
 #[test]
-fn a_copy_of_a_stream_counts_its_groups() {
-    let mut client = Client::new();
-    client.run(&format!("XGROUP CREATE s {} $ MKSTREAM", "g".repeat(10_000)));
-    let clock = Clock { now_ms: client.time_ms, applied_ms: 0, apply: true, script: true };
-    let mut keys = client.engine.space.keys(0, clock);
-    let copy = holdfast_proto::command::lookup(b"copy").unwrap();
-    assert!(command::cost::of(&mut keys, copy, &[b"copy", b"s", b"t"]) > 2_000);
-    let value = keys.peek_live(b"s").unwrap().value().to_value();
-    assert!(crate::growth::of_copy((&value).into(), &EngineLimits::REDIS) > 5_000);
-}
-
-#[test]
-fn long_elements_and_odd_commands_cost_scripts_more() {
-    let mut client = Client::new();
-    let long = "x".repeat(1 << 20);
-    for command in
-        ["SADD set {}", "ZADD zset 1 {}", "RPUSH list {}", "HSET hash f {}", "SADD short a b"]
-    {
-        client.run(&command.replace("{}", &long));
-    }
-    let clock = Clock { now_ms: client.time_ms, applied_ms: 0, apply: true, script: true };
-    let mut cost = |command: &str| {
-        let args: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
-        let spec = holdfast_proto::command::lookup(args[0]).unwrap();
-        command::cost::of(&mut client.engine.space.keys(0, clock), spec, &args)
-    };
-    for command in
-        ["SINTERCARD 1 set", "ZUNIONSTORE z 1 zset", "SORT list", "COPY hash h", "PFSELFTEST"]
-    {
-        assert!(cost(command) > 200_000, "{command}");
-    }
-    for command in ["SUNION short", "LTRIM list 0 9"] {
-        assert!(cost(command) < 100, "{command}");
-    }
-}
-
-#[test]
 fn the_names_that_sort_makes_have_a_bound() {
     let mut client = Client::new();
     client.run(&format!("RPUSH list{}", " 1".repeat(1000)));
@@ -342,49 +139,6 @@ fn the_names_that_sort_makes_have_a_bound() {
         assert!(reply.starts_with("-ERR the names"), "{option}");
     }
     assert_eq!(client.run(&format!("SORT list GET *{pattern} LIMIT 0 1")), "*1\r\n$-1\r\n");
-}
-
-#[test]
-fn writes_behind_long_replies_are_put_off() {
-    let mut client = Client::new();
-    client.run("SETRANGE long 20000000 x");
-    let mut statuses = |seed, seqs: std::ops::Range<u64>| {
-        let batch = BatchHeader {
-            level: crate::LOG_FIRST,
-            count: 9,
-            time_ms: client.time_ms,
-            seed,
-            grow_to: 0,
-        };
-        let mut out = Outcomes::new();
-        for (index, seq) in (0..).zip(seqs) {
-            let header = client.header(RecordOp::Command, seq);
-            client.engine.apply(&batch, index, &header, &encode("GETEX long"), &mut out);
-        }
-        out.iter().map(|(completion, _)| completion.status).collect::<Vec<_>>()
-    };
-    use AnswerStatus::{Busy, Reply};
-    assert_eq!(statuses(1, 2..7), [Reply, Reply, Reply, Reply, Busy]);
-    assert_eq!(statuses(2, 6..7), [Reply]);
-}
-
-#[test]
-fn long_replies_that_may_differ_have_a_bound_too() {
-    let mut client = Client::new();
-    client.run("SETRANGE long 60000000 x");
-    let (level, time_ms) = (crate::LOG_FIRST, client.time_ms);
-    let batch = BatchHeader { level, count: 7, time_ms, seed: 1, grow_to: 0 };
-    let mut out = Outcomes::new();
-    for (index, read) in (0..).zip(["GET long"; 6].into_iter().chain(["STRLEN long"])) {
-        let commands = ["SUNION s", read, "INCR n"].map(encode).concat();
-        let body = [&[0, 0, 3, 0, 0, 0][..], &commands].concat();
-        let header = client.header(RecordOp::Exec, u64::from(index) + 2);
-        client.engine.apply(&batch, index, &header, &body, &mut out);
-    }
-    let replies: Vec<&[u8]> = out.iter().map(|(_, reply)| reply).collect();
-    assert!(replies[4].ends_with(b"x\r\n:5\r\n"));
-    assert!(replies[5].starts_with(b"-ERR The transaction was executed"));
-    assert_eq!(replies[6], b"*3\r\n*0\r\n:60000001\r\n:7\r\n");
 }
 
 /// It would fill terabytes with zeros.
@@ -421,35 +175,17 @@ fn an_offset_out_of_range_is_an_error_that_a_script_can_catch() {
 }
 
 #[test]
-fn the_ends_of_a_list_and_a_step_of_a_scan_are_cheap() {
-    let mut client = Client::new();
-    client.run(&format!("RPUSH list{}", " x".repeat(100_000)));
-    client.run(&(0..10_000).fold("MSET".to_owned(), |line, key| line + &format!(" {key} v")));
-    let clock = Clock { now_ms: client.time_ms, applied_ms: 0, apply: true, script: true };
-    let mut is_cheap = |command: &str| {
-        let args: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
-        let spec = holdfast_proto::command::lookup(args[0]).unwrap();
-        command::cost::of(&mut client.engine.space.keys(0, clock), spec, &args) < 10_000
-    };
-    assert_eq!(["LTRIM list 0 99998", "LINDEX list -1", "SCAN 0"].map(&mut is_cheap), [true; 3]);
-    assert_eq!(
-        ["LTRIM list 0 9", "LINDEX list 50000", "SCAN 0 COUNT 9999"].map(is_cheap),
-        [false; 3]
-    );
-}
-
-#[test]
 fn what_is_flushed_counts_until_it_is_freed() {
     for in_checkpoint in [false, true] {
         let mut client = Client::new();
         client.run(&format!("SET k {}", "x".repeat(10_000)));
         if in_checkpoint {
-            client.engine.checkpoint_begin();
+            client.shard.engine.checkpoint_begin();
         }
         client.run("FLUSHALL");
-        assert!(client.engine.uncounted_memory() > 10_000);
-        client.engine.collect_garbage();
-        assert_eq!(client.engine.uncounted_memory() > 0, in_checkpoint);
+        assert!(client.shard.engine.uncounted_memory() > 10_000);
+        client.shard.engine.collect_garbage();
+        assert_eq!(client.shard.engine.uncounted_memory() > 0, in_checkpoint);
     }
 }
 
@@ -458,10 +194,10 @@ fn what_is_flushed_is_freed_as_fast_as_is_asked() {
     let mut client = Client::new();
     (0..20_000).for_each(|key| drop(client.run(&format!("SET {key} {}", "x".repeat(100)))));
     client.run("FLUSHALL");
-    let bytes = client.engine.uncounted_memory();
+    let bytes = client.shard.engine.uncounted_memory();
     for (part, is_left) in [(4, true), (1, false)] {
-        client.engine.collect_garbage_for(bytes / part);
-        assert_eq!(client.engine.has_garbage(), is_left);
+        client.shard.engine.collect_garbage_for(bytes / part);
+        assert_eq!(client.shard.engine.has_garbage(), is_left);
     }
 }
 
@@ -490,20 +226,28 @@ fn very_many_lookups_do_not_each_go_through_a_packed_value() {
         ("z", "ZADD z", " 2 m127 1.5 m127", ":0\r\n"),
         ("z", "GEOPOS z", " none", "*-1\r\n"),
     ] {
-        let (mut client, mut untouched) = (with_packed_values(), with_packed_values());
+        let (mut client, untouched) = (with_packed_values(), with_packed_values());
         assert!(is_packed(&mut client, key));
         let command = format!("{command}{}", each.repeat(20_000));
         let reply = client.exec(&[], &[&command, &format!("OBJECT ENCODING {key}")]).remove(0).2;
         assert!(reply.contains(last) && !reply.contains("listpack"), "{}", &command[..20]);
         assert!(is_packed(&mut client, key));
         client.read(0, &command);
-        let memory = |client: &Client| client.engine.space.memory();
+        let memory = |client: &Client| client.shard.engine.space.memory();
         assert!(is_packed(&mut client, key) && memory(&client) < memory(&untouched) + 1000);
-        let all = format!("EVAL return(redis.call('dump','{key}')) 0");
-        assert_eq!(client.run(&all), untouched.run(&all));
-        let empty = Client::new().engine.space.memory();
+        let content = |client: &Client| {
+            let (_, entry) = client.shard.engine.space.dbs[0]
+                .iter()
+                .find(|(_, it)| it.key() == key.as_bytes())
+                .unwrap();
+            let mut digest = Digest::new();
+            entry.value().digest(&mut digest);
+            digest
+        };
+        assert_eq!(content(&client), content(&untouched));
+        let empty = Client::new().shard.engine.space.memory();
         client.run("DEL h s z");
-        assert_eq!(client.engine.space.memory(), empty);
+        assert_eq!(client.shard.engine.space.memory(), empty);
     }
     let mut client = with_packed_values();
     let wide = format!("HSET new{}", " f v".repeat(20_000));
@@ -564,7 +308,7 @@ fn a_value_is_packed_again_under_the_name_that_its_record_has_given_it() {
 fn a_value_is_packed_again_though_the_limits_were_lowered() {
     for (key, lookups) in [("h", "HMGET"), ("s", "SMISMEMBER"), ("z", "ZMSCORE")] {
         let mut client = with_packed_values();
-        client.engine.cfg.limits = EngineLimits {
+        client.shard.engine.cfg.limits = EngineLimits {
             hash_max_listpack_value: 1,
             set_max_listpack_entries: 8,
             zset_max_listpack_entries: 8,
@@ -580,10 +324,10 @@ fn many_copies_of_a_table_that_has_shrunk_take_no_more_than_they_count() {
     let mut client = with_packed_values();
     let long = "x".repeat(100);
     ["SADD", "SREM"].iter().for_each(|verb| drop(client.run(&format!("{verb} s {long}"))));
-    let (before, copies) = (client.engine.memory_used(), 3000);
+    let (before, copies) = (client.shard.engine.memory_used(), 3000);
     let commands: Vec<_> = (0..copies).map(|at| format!("COPY s {{s}}{at}")).collect();
     client.exec(&[], &commands.iter().map(String::as_str).collect::<Vec<_>>());
-    let each = (client.engine.memory_used() - before) / copies;
+    let each = (client.shard.engine.memory_used() - before) / copies;
     assert!(each < 128 * crate::growth::ELEMENT, "{each}");
     // One by itself is as in Redis.
     client.run("COPY s t");
@@ -636,16 +380,16 @@ fn values_that_a_long_transaction_fills_stay_packed() {
 fn a_value_with_deadlines_is_unpacked_during_a_checkpoint() {
     let mut client = with_packed_values();
     client.run("HPEXPIRE h 100 FIELDS 1 f7");
-    client.engine.checkpoint_begin();
+    client.shard.engine.checkpoint_begin();
     client.read(0, &format!("HMGET h{}", " f1".repeat(20_000)));
-    while client.engine.checkpoint_step(1000, &mut Vec::new()) == CheckpointStep::More {}
+    while client.shard.engine.checkpoint_step(1000, &mut Vec::new()) == CheckpointStep::More {}
     assert!(is_packed(&mut client, "h"));
     let mut due = Vec::new();
-    client.engine.space.due_fields(client.time_ms + 100, 10, &mut due);
+    client.shard.engine.space.due_fields(client.shard.time_ms + 100, 10, &mut due);
     assert_eq!(due.len(), 1);
     assert_eq!(due[0].fields, [b"f7"]);
     client.run("DEL h s z");
-    assert_eq!(client.engine.space.memory(), Client::new().engine.space.memory());
+    assert_eq!(client.shard.engine.space.memory(), Client::new().shard.engine.space.memory());
 }
 
 #[test]
@@ -666,24 +410,6 @@ fn what_is_combined_with_packed_values_leaves_them_packed() {
 }
 
 #[test]
-fn the_ids_that_a_command_names_in_a_stream_have_a_bound() {
-    let mut client = Client::new();
-    client.run(&format!("XADD s 5-1{}", " f v".repeat(30_000)));
-    client.run("XGROUP CREATE s g 0");
-    for command in ["XDEL s", "XCLAIM s g c 0", "XDELEX s IDS 2000", "XNACK s g FAIL IDS 2000"] {
-        let mut is_refused =
-            |id: &str| client.run(&format!("{command}{}", id.repeat(2000))).starts_with('-');
-        assert!(is_refused(" 6-1") && !is_refused(" 4-1"), "{command}");
-    }
-    let (name, [keys, ids]) = ("g".repeat(1 << 20), [" none", " >"].map(|it| it.repeat(300)));
-    assert!(
-        client.run(&format!("XREADGROUP GROUP {name} c STREAMS{keys}{ids}")).contains("too long")
-    );
-    client.run("XADD s 6-1 f v");
-    assert!(client.run(&format!("XDEL s{}", " 6-1".repeat(2000))).starts_with('-'));
-}
-
-#[test]
 fn the_lookups_of_sort_have_a_bound() {
     let mut client = with_packed_values();
     client.run("RENAME h h_a");
@@ -695,86 +421,6 @@ fn the_lookups_of_sort_have_a_bound() {
     assert!(sort(" GET none_*", 500).contains("too many GET patterns"));
 }
 
-#[test]
-fn scripts_pay_for_what_commands_go_through() {
-    let mut client = Client::new();
-    client.engine = Engine::new(EngineConfig { script_budget: 1_000_000, ..Default::default() });
-    client.run("PFADD h a b c");
-    client.run(&format!("RPUSH l{}", " x".repeat(100)));
-    client.run(&format!("SET lines {}", "\n".repeat(1000)));
-    (1..=100).for_each(|id| drop(client.run(&format!("XADD x {id} f v"))));
-    client.run("XGROUP CREATE x g 0");
-    client.run("XREADGROUP GROUP g c STREAMS x >");
-    (0..1000).for_each(|group| drop(client.run(&format!("XGROUP CREATE many {group} 0 MKSTREAM"))));
-    for (call, is_stopped) in [
-        ("'pfmerge','h'", true),
-        ("'pfcount','h','h'", true),
-        ("'pfdebug','decode','h'", true),
-        ("'xautoclaim','x','g','c',9999999,0", true),
-        ("'xdel','x',200,200,200,200", true),
-        ("'xadd','many','delref','maxlen',0,'*','f','v'", true),
-        ("'lrange','l',0,-1", true),
-        ("'dump','l'", true),
-        ("'get','lines'", false),
-        ("'pfadd','h','a'", false),
-        ("'pfcount','h'", false),
-        ("'xadd','many','maxlen',0,'*','f','v'", false),
-    ] {
-        let reply = client.run(&format!("EVAL for\ti=1,600\tdo\tredis.call({call})end 0"));
-        assert_eq!(reply.contains("stopped"), is_stopped, "{call}: {reply}");
-    }
-    client.run("SETRANGE h 100000 x");
-    assert!(client.run("PFADD h d").starts_with("-INVALIDOBJ"));
-}
-
-#[test]
-fn a_payload_gives_no_time_to_what_follows_it() {
-    let (mut client, overdue) = (Client::new(), std::sync::Arc::new(crate::Overdue::default()));
-    client.engine.space.overdue = Some(overdue.clone());
-    client.run("RPUSH pieces no payload");
-    assert!(client.run("RESTORE pieces 0 x REPLACE JOIN").starts_with('-'));
-    assert_eq!(overdue.unpacked_bytes(), 0);
-    let _unpacking = overdue.begin_unpacking(7);
-    assert_eq!(overdue.unpacked_bytes(), 7);
-}
-
-#[test]
-fn a_record_that_takes_far_more_than_it_counts_is_broken_off() {
-    let numbers: String = (0..500).map(|number| format!(" {number}")).collect();
-    let each = |command: &str| -> Vec<String> {
-        (0..100).map(|number| command.replace('#', &number.to_string())).collect()
-    };
-    let is_torn = |used_max, commands: &[String]| {
-        let mut client = Client::new();
-        let mut exec = |bound, commands: &[String]| {
-            client.engine.bound_swelling(bound);
-            client.exec(&[], &commands.iter().map(String::as_str).collect::<Vec<_>>());
-        };
-        exec(None, &each(&format!("SADD k# {}", numbers.trim())));
-        exec(Some(crate::SwellingBound { added_max: 200_000, used_max }), commands);
-        client.engine.is_torn()
-    };
-    let script = "EVAL for\ti=0,99\tdo\tredis.pcall('sadd','k'..i,'x')end\twhile(true)do\tend 0";
-    assert!(is_torn(0, &each("SADD k# x")) && is_torn(0, &[script.to_owned()]));
-    assert!(!is_torn(100 << 20, &each("SADD k# x")), "there is room");
-    assert!(!is_torn(0, &each("SETRANGE s# 25000 x")), "that is counted");
-    assert!(!is_torn(0, &each(&format!("SET s# {}", "x".repeat(25_000)))), "and that beforehand");
-}
-
-#[test]
-fn scripts_pay_for_fields_that_are_due() {
-    let mut client = Client::new();
-    client.engine = Engine::new(EngineConfig { script_budget: 1_000_000, ..Default::default() });
-    let fields: String = (0..2000).map(|number| format!(" f{number} v")).collect();
-    client.run(&format!("HSETEX h PX 1 FIELDS 2000{fields}"));
-    client.run("HSET h lasting v");
-    client.time_ms += 10;
-    for call in ["'hkeys','h'", "'hrandfield','h'", "'hrandfield','h',1"] {
-        let reply = client.run(&format!("EVAL for\ti=1,600\tdo\tredis.call({call})end 0"));
-        assert!(reply.contains("stopped"), "{call}: {reply}");
-    }
-}
-
 /// With the member hashed for each operand this is 3 TB of work, and does not end.
 #[test]
 fn a_long_member_is_not_looked_for_in_each_small_operand() {
@@ -782,4 +428,56 @@ fn a_long_member_is_not_looked_for_in_each_small_operand() {
     client.run(&format!("ZADD a 1 {}", "m".repeat(30 << 20)));
     client.run(&format!("ZADD b 1 {}", "m".repeat(65)));
     assert_eq!(client.run(&format!("ZDIFFSTORE d 100001 a{}", " b".repeat(100_000))), ":1\r\n");
+}
+
+#[test]
+fn a_large_key_may_be_named_any_number_of_times() {
+    let mut client = Client::new();
+    client.run(&format!("SADD wide {}", "m".repeat(1 << 20)));
+    assert_eq!(client.run(&format!("SINTERCARD 500{}", " wide".repeat(500))), ":1\r\n");
+}
+
+#[test]
+fn so_may_the_ids_of_a_stream() {
+    let mut client = Client::new();
+    client.run(&format!("XADD s 5-1{}", " f v".repeat(30_000)));
+    assert_eq!(client.run(&format!("XDEL s{}", " 6-1".repeat(2000))), ":0\r\n");
+}
+
+#[test]
+fn the_names_that_a_group_looks_for_have_a_bound() {
+    let (name, [keys, ids]) = ("g".repeat(1 << 20), [" none", " >"].map(|it| it.repeat(300)));
+    let reply = Client::new().run(&format!("XREADGROUP GROUP {name} c STREAMS{keys}{ids}"));
+    assert!(reply.contains("too long"));
+}
+
+#[test]
+fn the_reads_of_a_slow_transaction_are_all_answered() {
+    let mut client = Client::new();
+    client.run(&format!("SET {} 1", "a".repeat(100)));
+    let slow = format!("KEYS *[{}]", "b".repeat(1 << 20));
+    assert_eq!(client.exec(&[], &[&slow, &slow])[0].2, "*2\r\n*0\r\n*0\r\n");
+}
+
+#[test]
+fn writes_behind_long_replies_are_deferred() {
+    use AnswerStatus::{Busy, Reply};
+    let mut client = Client::new();
+    client.run("SETRANGE long 20000000 x");
+    assert_eq!(client.batch(&["GETEX long"; 5]), [Reply, Reply, Reply, Reply, Busy]);
+    assert_eq!(client.batch(&["GETEX long"]), [Reply]);
+}
+
+#[test]
+fn joining_a_payload_shows_the_watchdog_progress() {
+    let (mut client, busy) = (Client::new(), Arc::new(crate::BusyScript::default()));
+    let payload =
+        crate::rdb::payload::write(crate::value::ValueRef::Str(b"a long value"), 0, false);
+    client.words(&[b"RPUSH", b"k", &payload[..3], &payload[3..9]]);
+    client.shard.engine.report_scripts_to(Arc::clone(&busy));
+    assert_eq!(
+        client.words(&[b"RESTORE", b"k", b"0", &payload[9..], b"REPLACE", b"JOIN"]),
+        "+OK\r\n"
+    );
+    assert_eq!(busy.progress(), 2);
 }

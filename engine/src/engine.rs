@@ -1,15 +1,16 @@
 //! The engine: applies records of the log and answers reads.
 
+mod admission;
 mod apply;
 mod execute;
 mod own_records;
 mod reads;
-mod records;
 mod repair;
+mod transaction;
 mod waiters;
 
 pub use execute::{Allowance, Execution};
-pub use records::visit_loaded_code;
+pub(crate) use transaction::ExecBody;
 
 use crate::audit::digest_entry;
 use crate::config::EngineConfig;
@@ -23,12 +24,12 @@ use crate::keyspace::{DueFields, Keyspace};
 use crate::lane::{Kept, Lanes};
 use crate::migration::Migration;
 use crate::outcome::Outcomes;
-use crate::overdue::Overdue;
+
 use crate::random::Rng;
-use crate::reply::Reply;
+
 use crate::script::BusyScript;
+use holdfast_proto::frame::flags;
 use holdfast_proto::frame::push::NestedCalls;
-use holdfast_proto::frame::{AnswerStatus, BatchHeader, RecordHeader, RecordOp, flags};
 use holdfast_proto::ids::WorkerId;
 use holdfast_proto::parameters::EvictPolicy;
 use holdfast_proto::slot::Slot;
@@ -46,8 +47,7 @@ pub struct Engine {
     commands: u64,
     /// Random numbers of reads; not replicated.
     read_rng: Rng,
-    /// Whether the reads of a transaction are to be left out; not replicated.
-    overdue: Arc<Overdue>,
+
     /// Where the search for due keys goes on; not replicated.
     expiry_cycle: ExpiryCycle,
     /// Where commands are evaluated on values of several shards; empty between them.
@@ -98,9 +98,6 @@ pub struct Stats {
 const GARBAGE_SLOTS: usize = 16;
 
 pub(crate) const NO_REPLICAS: &str = "NOREPLICAS Not enough good replicas to write.";
-/// For those who wait when a transaction is refused: they have sent none.
-const WAIT_REFUSED: &str =
-    "ERR This command was not executed: it was waiting when a transaction had to be set aside";
 
 /// Where a command stands: what decides its time, its random numbers and its protocol.
 #[derive(Clone, Copy)]
@@ -130,7 +127,7 @@ impl Engine {
             time_ms: 0,
             commands: 0,
             read_rng,
-            overdue: Arc::default(),
+
             expiry_cycle: ExpiryCycle::default(),
             scratch: None,
             stale: None,
@@ -139,61 +136,6 @@ impl Engine {
 
     pub fn config(&self) -> &EngineConfig {
         &self.cfg
-    }
-
-    /// Applies record number `index` of a batch, and pushes the record's own answer (if it has a
-    /// worker to answer), then those of blocked commands that it woke.
-    pub fn apply(
-        &mut self,
-        batch: &BatchHeader,
-        index: u32,
-        header: &RecordHeader,
-        body: &[u8],
-        out: &mut Outcomes,
-    ) {
-        if batch.level >= crate::EXECUTE_FIRST {
-            return self.apply_executed(batch, index, header, body, out);
-        }
-        if self.is_stale() {
-            // Its successor has not switched yet, and such a record does not say which keys it depends on.
-            self.give_up_repair();
-        }
-        hash::enter(self.cfg.hash_seed);
-        self.time_ms = batch.time_ms;
-        self.space.level = batch.level;
-        (self.space.growth.limit, self.space.growth.overdraft) = (batch.grow_to, 0);
-        // What the last read asked for is nothing to records.
-        self.space.for_valkey = false;
-        self.space.searched = 0;
-        self.holding.begin_record(out.buf.len());
-        self.space.swelling.begin_record(self.space.growth.of_texts());
-        self.space.scripting.queue.look(batch.seed, index);
-        let mut position = 0;
-        if header.worker == WorkerId::SHARD {
-            self.apply_own(batch, index, header, body, out);
-        } else if self.admit(header, out)
-            && let Some(body) = self.pass(header, body, out)
-            && !self.put_off(header, body, out)
-        {
-            let place = Place {
-                db: header.db,
-                resp3: header.flags & flags::RESP3 != 0,
-                in_exec: false,
-                out_of_memory: header.flags & flags::OUT_OF_MEMORY != 0
-                    || !self.space.growth.take_record(body.len()),
-                no_replicas: header.flags & flags::NO_REPLICAS != 0,
-                seed: batch.seed,
-                index,
-                position: 0,
-            };
-            self.execute_logged(place, header, body, out, &mut position);
-        }
-        self.space.no_touch = false;
-        if !self.space.waiters.is_empty() {
-            self.serve_waiters(batch.seed, index, &mut position, out);
-            self.space.waiters.take_updated();
-        }
-        self.end_record(out);
     }
 
     #[inline]
@@ -205,42 +147,10 @@ impl Engine {
         }
     }
 
-    /// Answers a record with an error instead of executing it. It takes its place in its lane. Commands that
-    /// wait are answered so, too, in whatever slot: one of them may be what it would have woken, and what ended
-    /// the processes. It would do so again with the next record that wakes it.
-    pub fn refuse(
-        &mut self,
-        batch: &BatchHeader,
-        header: &RecordHeader,
-        error: &str,
-        out: &mut Outcomes,
-    ) {
-        self.time_ms = batch.time_ms;
-        self.space.level = batch.level;
-        if header.worker != WorkerId::SHARD
-            && self.admit(header, out)
-            // With the whole entry, a record may be refused that was not even tried: it waits for an earlier one.
-            && !self.overtakes(header, out)
-        {
-            let start = out.buf.len();
-            Reply::new(&mut out.buf, false).error(error);
-            self.lanes.keep(header.slot, header.worker, Kept::from_bytes(&out.buf[start..]));
-            out.finish(header.worker, header.tag, AnswerStatus::Reply, start);
-        }
-        if batch.level >= crate::EXECUTE_FIRST {
-            // Waiters are woken by records of their own.
-            return;
-        }
-        let is_exec = header.op == RecordOp::Exec;
-        for waiter in self.space.waiters.remove_everyone() {
-            let start = out.buf.len();
-            Reply::new(&mut out.buf, waiter.resp3).error(if is_exec {
-                WAIT_REFUSED
-            } else {
-                error
-            });
-            self.answer_waiter(&waiter, start, 0, out);
-        }
+    /// What is cached of a reply whose command has freed so many bytes.
+    #[inline]
+    fn to_keep(&self, reply: &[u8], freed: usize) -> Kept {
+        self.lanes.to_keep(reply, self.holding.bounds.kept_with(reply.len(), freed))
     }
 
     /// From now on [`Outcomes::effects`] and [`Engine::take_read_effects`] tell of these.
@@ -298,15 +208,9 @@ impl Engine {
         self.space.level
     }
 
-    /// Bytes that commands may have added to the data since the shard began: [`BatchHeader::grow_to`] is about
-    /// this count.
+    /// Bytes of all writes since the shard began, which deletions do not lower. Each replica has its own count.
     pub fn growth(&self) -> u64 {
-        self.space.growth.taken
-    }
-
-    /// The same without what could not be refused beforehand. Only differences mean something, and only until the state is loaded again.
-    pub fn announced_growth(&self) -> u64 {
-        self.space.growth.of_texts()
+        self.space.growth.written
     }
 
     /// How far ahead of [`Engine::time_ms`] the clock is that people read.
@@ -423,24 +327,6 @@ impl Engine {
     /// The part of [`Engine::memory_used`] that scripts and libraries take.
     pub fn code_memory(&self) -> usize {
         self.space.scripting.memory()
-    }
-
-    /// For the records that follow. Only who is ready to lose the engine sets one: see [`Engine::is_torn`].
-    pub fn bound_swelling(&mut self, bound: Option<crate::SwellingBound>) {
-        self.space.swelling.bound = bound;
-    }
-
-    /// From now on `overdue` may cut the reads of a transaction short.
-    pub fn heed(&mut self, overdue: Arc<Overdue>) {
-        self.space.overdue = Some(Arc::clone(&overdue));
-        self.overdue = overdue;
-    }
-
-    /// A record was broken off half-way ([`Overdue::break_off`], [`BusyScript::break_off`](crate::BusyScript::break_off)). No log
-    /// leads to this state: nothing of it, nor of that record's outcomes, may be shown or saved.
-    #[inline]
-    pub fn is_torn(&self) -> bool {
-        self.space.torn
     }
 
     /// How keys' use is followed from now on. Not replicated: each replica may do as it likes.

@@ -1,22 +1,24 @@
 use super::*;
 use crate::checkpoint::CheckpointStep;
-use crate::command;
 use crate::config::EngineLimits;
 use crate::effect::Effect;
 use crate::keyspace::Clock;
 use crate::reply::TOO_LONG;
+use crate::{Standalone, visit_loaded_code};
 use holdfast_proto::events::EventClasses;
-use holdfast_proto::frame::{Predecessor, ReadOp, RecordOp, UnblockReason};
+use holdfast_proto::frame::{
+    AnswerStatus, BatchHeader, Predecessor, ReadOp, RecordHeader, RecordOp, UnblockReason,
+};
 use proptest::prelude::*;
 
 #[path = "cost_tests.rs"]
 mod costs;
 #[path = "eviction_tests.rs"]
 mod eviction;
+#[path = "growth_tests.rs"]
+mod growth;
 #[path = "heap_tests.rs"]
 pub(crate) mod heap;
-#[path = "overhead_tests.rs"]
-mod overhead;
 #[path = "replica_tests.rs"]
 mod replicas;
 #[path = "stream_tests.rs"]
@@ -26,14 +28,12 @@ mod waiters;
 
 /// Proxy workers and their engine under test.
 struct Client {
-    engine: Engine,
-    level: u16,
-    time_ms: u64,
-    grow_to: u64,
+    shard: Standalone,
+    /// How much the data may grow by each batch; 0: not at all.
+    room: Option<u64>,
     worker: u64,
     next: u64,
     flags: u8,
-    out: Outcomes,
 }
 
 type Answer = (u64, AnswerStatus, String);
@@ -41,50 +41,58 @@ type Answer = (u64, AnswerStatus, String);
 impl Client {
     fn new() -> Self {
         Self {
-            level: crate::LOG_FIRST,
-            grow_to: u64::MAX,
-            engine: Engine::new(EngineConfig::default()),
-            time_ms: 1_000_000,
+            shard: Standalone::new(Engine::new(EngineConfig::default()), 1_000_000),
+            room: Some(u64::MAX / 2),
             worker: 1,
             next: 1,
             flags: 0,
-            out: Outcomes::new(),
         }
     }
 
     fn header(&self, op: RecordOp, seq: u64) -> RecordHeader {
-        RecordHeader {
-            op,
-            flags: self.flags,
-            db: 0,
-            slot: Slot::default(),
-            worker: WorkerId(self.worker),
-            seq,
-            first_unacked: seq,
-            after: None,
-            tag: seq,
-            body_len: 0,
-        }
+        let (flags, worker) = (self.flags, WorkerId(self.worker));
+        RecordHeader { flags, worker, seq, first_unacked: seq, tag: seq, ..self.shard.header(op) }
     }
 
     fn send(&mut self, header: RecordHeader, body: &[u8]) -> Vec<Answer> {
-        self.out.clear();
-        self.time_ms += 1;
-        let batch = BatchHeader {
-            level: self.level,
-            count: 1,
-            time_ms: self.time_ms,
-            seed: self.time_ms,
-            grow_to: self.grow_to,
-        };
-        self.engine.apply(&batch, 0, &header, body, &mut self.out);
-        self.out
+        self.begin_batch();
+        self.shard.send(header, body);
+        self.shard
+            .out
             .iter()
             .map(|(completion, payload)| {
                 let text = String::from_utf8_lossy(payload).into_owned();
                 (completion.tag, completion.status, text)
             })
             .collect()
+    }
+
+    fn begin_batch(&mut self) {
+        self.shard.time_ms += 1;
+        self.shard.allowance.grow_to = match self.room {
+            None => 0,
+            Some(0) => crate::NO_GROWTH,
+            Some(room) => self.shard.engine.growth() + room,
+        };
+    }
+
+    /// Sends the next commands of the lane as one batch; how each was answered.
+    fn batch(&mut self, commands: &[&str]) -> Vec<AnswerStatus> {
+        let request =
+            |(seq, command): (u64, &&str)| (self.header(RecordOp::Command, seq), encode(command));
+        let requests: Vec<_> = (self.next..).zip(commands).map(request).collect();
+        self.begin_batch();
+        self.shard.send_batch(&requests);
+        self.next = self.shard.header(RecordOp::Command).seq;
+        self.shard.out.iter().map(|(completion, _)| completion.status).collect()
+    }
+
+    /// As [`Self::run`], for arguments of any bytes.
+    fn words(&mut self, words: &[&[u8]]) -> String {
+        let (header, mut body) = (self.header(RecordOp::Command, self.next), Vec::new());
+        holdfast_proto::resp::encode::command(&mut body, words.iter().copied());
+        self.next += 1;
+        self.send(header, &body).remove(0).2
     }
 
     /// Sends the next command of the lane; all answers.
@@ -123,8 +131,14 @@ impl Client {
     fn watches(&mut self, key: &str) -> Vec<(u32, u64)> {
         let mut out = Vec::new();
         let body = encode(key);
-        let outcome =
-            self.engine.read(self.time_ms, 0, false, ReadOp::WatchVersions, &body, &mut out);
+        let outcome = self.shard.engine.read(
+            self.shard.time_ms,
+            0,
+            false,
+            ReadOp::WatchVersions,
+            &body,
+            &mut out,
+        );
         assert_eq!(outcome, ReadOutcome::Done);
         let number = |(index, version): (&[u8], &[u8])| {
             (
@@ -138,7 +152,7 @@ impl Client {
     fn read(&mut self, now_ms: u64, command: &str) -> (ReadOutcome, String) {
         let mut out = Vec::new();
         let body = encode(command);
-        let outcome = self.engine.read(now_ms, 0, false, ReadOp::Command, &body, &mut out);
+        let outcome = self.shard.engine.read(now_ms, 0, false, ReadOp::Command, &body, &mut out);
         (outcome, String::from_utf8(out).unwrap())
     }
 
@@ -157,11 +171,11 @@ impl Client {
     /// Goes on with an engine loaded from a checkpoint of this one.
     fn restart(&mut self) {
         let mut file = Vec::new();
-        self.engine.checkpoint_begin();
-        while self.engine.checkpoint_step(1 << 20, &mut file) == CheckpointStep::More {}
-        let before = self.engine.digest();
-        self.engine = Engine::load(EngineConfig::default(), file.as_slice()).unwrap();
-        assert_eq!(self.engine.digest(), before);
+        self.shard.engine.checkpoint_begin();
+        while self.shard.engine.checkpoint_step(1 << 20, &mut file) == CheckpointStep::More {}
+        let before = self.shard.engine.digest();
+        self.shard.engine = Engine::load(EngineConfig::default(), file.as_slice()).unwrap();
+        assert_eq!(self.shard.engine.digest(), before);
     }
 }
 
@@ -181,29 +195,23 @@ fn blocked(tag: u64) -> Vec<Answer> {
 }
 
 #[test]
-fn a_refused_record_takes_its_place_and_ends_waits() {
+fn a_quarantined_record_takes_its_place() {
     let mut client = Client::new();
-    assert_eq!(client.all("BLPOP k 0")[0].1, AnswerStatus::Blocked);
-    // The lane is that of the first key; the record may wake it by the second one.
-    let elsewhere =
-        RecordHeader { slot: Slot::of_key(b"a"), ..client.header(RecordOp::Command, 1) };
-    assert_eq!(
-        client.send(RecordHeader { tag: 9, ..elsewhere }, &encode("BLPOP a k 0")),
-        blocked(9)
-    );
+    client.run("SET a 1");
     let header = client.header(RecordOp::Command, 2);
-    let time_ms = client.time_ms + 1;
-    let batch = BatchHeader { level: crate::LOG_FIRST, count: 1, time_ms, seed: 0, grow_to: 0 };
-    client.out.clear();
-    client.engine.refuse(&batch, &header, "ERR no", &mut client.out);
-    let answered: Vec<_> = client.out.iter().map(|(c, text)| (c.tag, text.to_vec())).collect();
-    assert_eq!(answered, [2, 1, 9].map(|tag| (tag, b"-ERR no\r\n".to_vec())));
+    let time_ms = client.shard.time_ms + 1;
+    let batch = BatchHeader { level: crate::LEVEL, count: 1, time_ms, seed: 0, grow_to: 0 };
+    client.shard.out.clear();
+    client.shard.engine.refuse(&batch, &header, "ERR no", &mut client.shard.out);
+    let answered: Vec<_> =
+        client.shard.out.iter().map(|(c, text)| (c.tag, text.to_vec())).collect();
+    assert_eq!(answered, [(2, b"-ERR no\r\n".to_vec())]);
     // What waits for an earlier one was never tried: it comes again, behind that one.
     let after = Some(Predecessor { slot: Slot::of_key(b"a"), seq: 2 });
     let early = RecordHeader { after, first_unacked: 2, ..client.header(RecordOp::Command, 3) };
-    client.out.clear();
-    client.engine.refuse(&batch, &early, "ERR no", &mut client.out);
-    let status: Vec<_> = client.out.iter().map(|(completion, _)| completion.status).collect();
+    client.shard.out.clear();
+    client.shard.engine.refuse(&batch, &early, "ERR no", &mut client.shard.out);
+    let status: Vec<_> = client.shard.out.iter().map(|(completion, _)| completion.status).collect();
     assert_eq!(status, [AnswerStatus::Busy]);
     // It is not executed when it is sent again, and what follows is.
     assert_eq!(client.send(header, &encode("RPUSH k x"))[0].2, "-ERR no\r\n");
@@ -218,7 +226,7 @@ fn sets_and_gets() {
     assert_eq!(client.run("GET k"), "$5\r\nhello\r\n");
     assert_eq!(client.run("set k 12"), "+OK\r\n");
     assert_eq!(client.run("get k"), "$2\r\n12\r\n");
-    assert_eq!(client.engine.key_count(0), 1);
+    assert_eq!(client.shard.engine.key_count(0), 1);
 }
 
 // ---- lanes -----------------------------------------------------------------------------------------
@@ -252,7 +260,7 @@ fn errors_use_their_seq() {
     let mut client = Client::new();
     assert!(client.run("GET").starts_with("-ERR wrong number of arguments for 'get'"));
     assert!(client.run("NOSUCH a").starts_with("-ERR unknown command 'NOSUCH'"));
-    assert_eq!(client.engine.lane_next(Slot::default(), WorkerId(1)), Some(3));
+    assert_eq!(client.shard.engine.lane_next(Slot::default(), WorkerId(1)), Some(3));
 }
 
 #[test]
@@ -262,18 +270,18 @@ fn a_gap_is_refused() {
     let header = client.header(RecordOp::Command, 3);
     let answers = client.send(header, &encode("SET k 3"));
     assert_eq!(answers[0].1, AnswerStatus::Gap);
-    assert_eq!(client.out.buf, 2u64.to_le_bytes());
+    assert_eq!(client.shard.out.buf, 2u64.to_le_bytes());
     assert_eq!(client.run("GET k"), "$1\r\n1\r\n");
 }
 
 #[test]
 fn a_checkpoint_is_whole_after_any_number_that_were_given_up() {
     let mut client = Client::new();
-    client.engine.checkpoint_begin();
+    client.shard.engine.checkpoint_begin();
     client.run("SET k v");
-    client.engine.checkpoint_abort();
+    client.shard.engine.checkpoint_abort();
     for _ in 1..u16::MAX {
-        client.engine.space.next_checkpoint_number();
+        client.shard.engine.space.next_checkpoint_number();
     }
     client.restart();
     assert_eq!(client.run("EXISTS k"), ":1\r\n");
@@ -351,10 +359,8 @@ fn a_transaction_of_an_import_is_executed_only_at_its_mark() {
 
 #[test]
 fn a_transaction_of_an_import_ends_at_a_write_that_fails() {
-    for (level, key, mark) in
-        [(33, "holdfast:import:1", "9"), (34, "holdfast:import:1", "x"), (34, "k", "9")]
-    {
-        let mut client = Client { level, ..Client::new() };
+    for (key, mark) in [("holdfast:import:1", "x"), ("k", "9")] {
+        let mut client = Client::new();
         client.run(&format!("SET {key} 5"));
         let (first, last) = (format!("SET {key} x IFEQ 5"), format!("SET {key} 9"));
         let answers = client.exec(&[], &[&first, "INCR n", "LPUSH n a", &last]);
@@ -395,7 +401,7 @@ fn watches_see_every_kind_of_change() {
     let mut client = Client::new();
     client.run("SET k 1 PX 50");
     let watch = client.watch("k");
-    client.time_ms += 100;
+    client.shard.time_ms += 100;
     client.own(RecordOp::Expire, 0, &encode("k"));
     assert_eq!(client.exec(&[watch], &["GET k"])[0].2, "*-1\r\n");
 }
@@ -421,7 +427,7 @@ fn a_watch_ends_with_its_keys_time() {
     client.run("SET later 1 PX 5000");
     client.run("SET k 1 PX 50");
     let watches = client.watches("none k later");
-    client.time_ms += 48;
+    client.shard.time_ms += 48;
     assert_eq!(client.exec(&watches, &["EXISTS k"])[0].2, "*1\r\n:1\r\n");
     assert_eq!(client.exec(&watches, &["EXISTS k"])[0].2, "*-1\r\n");
 }
@@ -432,17 +438,17 @@ fn a_watch_ends_with_its_keys_time() {
 fn keys_expire_at_apply_and_reads_never_go_back() {
     let mut client = Client::new();
     client.run("SET k 1 PX 100");
-    let due = client.time_ms + 100;
+    let due = client.shard.time_ms + 100;
     assert_eq!(client.read(due - 1, "GET k"), (ReadOutcome::Done, "$1\r\n1\r\n".to_owned()));
     assert_eq!(client.read(due, "GET k"), (ReadOutcome::Expired, String::new()));
     assert_eq!(client.read(due, "KEYS *"), (ReadOutcome::Expired, String::new()));
-    client.time_ms = due;
+    client.shard.time_ms = due;
     client.own(RecordOp::Tick, 0, &[]);
     assert_eq!(client.read(due, "GET k"), (ReadOutcome::Done, "$-1\r\n".to_owned()));
-    assert_eq!(client.engine.key_count(0), 1, "reads do not delete");
+    assert_eq!(client.shard.engine.key_count(0), 1, "reads do not delete");
     assert_eq!(client.run("GET k"), "$-1\r\n");
-    assert_eq!(client.engine.key_count(0), 0);
-    assert_eq!(client.engine.stats().expired_keys, 1);
+    assert_eq!(client.shard.engine.key_count(0), 0);
+    assert_eq!(client.shard.engine.stats().expired_keys, 1);
 }
 
 /// All clocks were a day ahead, and then right.
@@ -455,14 +461,16 @@ fn times_to_live_outlast_a_clock_that_is_set_and_moments_stay() {
         client.restart();
     };
     client.run("SET lock me PX 60000");
-    let lock_ends = client.time_ms + 60_000;
-    client.run(&format!("SET moment x PXAT {}", client.time_ms as i64 + DAY + 5000));
+    let lock_ends = client.shard.time_ms + 60_000;
+    client.run(&format!("SET moment x PXAT {}", client.shard.time_ms as i64 + DAY + 5000));
     set_clock(&mut client, DAY);
-    assert_eq!(client.run("PTTL lock"), format!(":{}\r\n", lock_ends - client.time_ms));
+    assert_eq!(client.run("PTTL lock"), format!(":{}\r\n", lock_ends - client.shard.time_ms));
     let shown = lock_ends as i64 + DAY;
     assert_eq!(client.run("PEXPIRETIME lock"), format!(":{shown}\r\n"));
     assert!(client.run("PTTL moment").starts_with(":49"), "due in nearly 5 s by that clock");
-    assert!(client.run("XADD s * f v").contains(&format!("{}-0", client.time_ms as i64 + DAY)));
+    assert!(
+        client.run("XADD s * f v").contains(&format!("{}-0", client.shard.time_ms as i64 + DAY))
+    );
     client.run(&format!("PEXPIREAT lock {}", shown + 5));
     client.run("SET other me PX 60000");
     set_clock(&mut client, 0);
@@ -471,40 +479,31 @@ fn times_to_live_outlast_a_clock_that_is_set_and_moments_stay() {
         "a moment by now, of the clock that was wrong"
     );
     assert!(client.run("PTTL other").starts_with(":59"));
-    let due = client.time_ms + 100_000;
+    let due = client.shard.time_ms + 100_000;
     let mut found = Vec::new();
-    client.engine.due_expired(due, 1000, &mut found);
+    client.shard.engine.due_expired(due, 1000, &mut found);
     assert_eq!(found.iter().map(|(_, _, key)| &key[..]).collect::<Vec<_>>(), [b"other"]);
 }
 
-/// A script sees how a value would be stored now; so the limits come from the log and outlast restarts.
+/// Trimming goes by whole nodes, so the limits come from the log and outlast restarts.
 #[test]
 fn limits_of_encodings_are_replicated() {
     let mut client = Client::new();
-    let encoding = |client: &mut Client, key: &str| {
-        let script = "EVAL return(redis.call('OBJECT','ENCODING',KEYS[1])) 1";
-        client.run(&format!("{script} {key}")).split("\r\n").nth(1).unwrap().to_owned()
-    };
-    client.run("HSET h a 1 b 2 c 3");
-    client.run("SADD s 1 2 3");
-    assert_eq!(encoding(&mut client, "h"), "listpack");
     let limits = EngineLimits {
         hash_max_listpack_entries: 2,
-        set_max_intset_entries: 2,
+
         stream_node_max_entries: 2,
         ..EngineLimits::REDIS
     };
     client.own(RecordOp::SetLimits, 0, &limits.to_bytes());
     client.restart();
-    assert_eq!(encoding(&mut client, "h"), "hashtable");
-    assert_eq!(encoding(&mut client, "s"), "hashtable");
+    client.run("HSET h a 1 b 2 c 3");
+    assert_eq!(client.run("OBJECT ENCODING h"), "$9\r\nhashtable\r\n");
     for entry in 1..6 {
         client.run(&format!("XADD x {entry} f v"));
     }
     // Whole nodes go.
     assert_eq!(client.run("XTRIM x MAXLEN ~ 2"), ":2\r\n");
-    client.own(RecordOp::SetLimits, 0, &EngineLimits::REDIS.to_bytes());
-    assert_eq!(encoding(&mut client, "h"), "listpack");
 }
 
 #[test]
@@ -513,12 +512,12 @@ fn what_scripts_run_is_told_to_those_who_want_to_know() {
     let script =
         "EVAL redis.call('SELECT','3')redis.pcall('NOSUCH')return(redis.call('get','k')) 0";
     let called = |client: &mut Client, watched| {
-        client.engine.watch(watched);
+        client.shard.engine.watch(watched);
         client.run(script);
-        let effects = std::mem::take(&mut client.out.effects);
+        let effects = std::mem::take(&mut client.shard.out.effects);
         let mut read = Vec::new();
-        client.read(client.time_ms, &script.replace("EVAL", "EVAL_RO"));
-        client.engine.take_read_effects(&mut read);
+        client.read(client.shard.time_ms, &script.replace("EVAL", "EVAL_RO"));
+        client.shard.engine.take_read_effects(&mut read);
         assert_eq!(effects, read);
         effects
     };
@@ -528,7 +527,6 @@ fn what_scripts_run_is_told_to_those_who_want_to_know() {
     assert_eq!(called(&mut client, Watched { calls: true, ..Watched::default() }), told);
 }
 
-/// Or a script could keep a shard for as long as it likes.
 #[test]
 fn due_keys_are_found_once() {
     let mut client = Client::new();
@@ -536,22 +534,25 @@ fn due_keys_are_found_once() {
         client.run(&format!("SET key{key} x PX {}", 1000 + key));
         client.run(&format!("SET later{key} x EX 1000000"));
     }
-    let now_ms = client.time_ms + 10_000;
+    let now_ms = client.shard.time_ms + 10_000;
     let mut found = Vec::new();
-    while client.engine.due_expired(now_ms, 20, &mut found) {}
+    while client.shard.engine.due_expired(now_ms, 20, &mut found) {}
     assert_eq!(found.len(), 500);
     let mut again = Vec::new();
-    client.engine.due_expired(now_ms, 10_000, &mut again);
+    client.shard.engine.due_expired(now_ms, 10_000, &mut again);
     assert_eq!(again, []);
     // Nobody deleted them: they come again.
-    client.engine.due_expired(now_ms + 2000, 10_000, &mut again);
+    client.shard.engine.due_expired(now_ms + 2000, 10_000, &mut again);
     assert_eq!(again.len(), 500);
-    client.time_ms = now_ms;
+    client.shard.time_ms = now_ms;
     for (_, _, key) in found {
         let key = String::from_utf8(key).unwrap();
         client.own(RecordOp::Expire, 0, &encode(&key));
     }
-    assert_eq!((client.engine.key_count(0), client.engine.expires_count(0)), (500, 500));
+    assert_eq!(
+        (client.shard.engine.key_count(0), client.shard.engine.expires_count(0)),
+        (500, 500)
+    );
 }
 
 #[test]
@@ -559,10 +560,10 @@ fn the_search_for_expired_keys_goes_on_when_its_slot_was_emptied() {
     let mut client = Client::new();
     (0..100).for_each(|key| drop(client.run(&format!("SET {{b}}{key} v PX 5000"))));
     client.run("SET a v PX 5000");
-    let (later, mut found) = (client.time_ms + 9000, Vec::new());
-    assert!(client.engine.due_expired(later, 10, &mut found));
+    let (later, mut found) = (client.shard.time_ms + 9000, Vec::new());
+    assert!(client.shard.engine.due_expired(later, 10, &mut found));
     (0..100).for_each(|key| drop(client.run(&format!("DEL {{b}}{key}"))));
-    assert!(!client.engine.due_expired(later, 10, &mut found));
+    assert!(!client.shard.engine.due_expired(later, 10, &mut found));
     assert_eq!(found.last().unwrap().2, b"a");
 }
 
@@ -651,13 +652,7 @@ fn a_payload_may_come_in_pieces() {
     let payload =
         crate::rdb::payload::write(crate::value::ValueRef::Str(b"a long value"), 0, false);
     let mut client = Client::new();
-    let mut run = |words: &[&[u8]]| {
-        let mut body = Vec::new();
-        holdfast_proto::resp::encode::command(&mut body, words.iter().copied());
-        let header = client.header(RecordOp::Command, client.next);
-        client.next += 1;
-        client.send(header, &body).remove(0).2
-    };
+    let mut run = |words: &[&[u8]]| client.words(words);
     run(&[b"RPUSH", b"k", &payload[..3], &payload[3..9]]);
     assert!(
         run(&[b"RESTORE", b"k", b"0", &payload[10..], b"REPLACE", b"JOIN"]).contains("checksum")
@@ -684,46 +679,54 @@ fn a_payload_may_come_in_pieces() {
 fn effects_are_told_to_who_watches_and_cost_nothing_else() {
     let mut c = Client::new();
     c.run("SET k 1");
-    assert!(c.out.effects.is_empty());
+    assert!(c.shard.out.effects.is_empty());
     let publications = true;
-    c.engine.watch(Watched { events: EventClasses::ALL, keys: true, publications, calls: false });
+    c.shard.engine.watch(Watched {
+        events: EventClasses::ALL,
+        keys: true,
+        publications,
+        calls: false,
+    });
     c.run("SET k 2 PX 5");
     let set = event(EventClasses::STRING, "set", "k");
     let expire = event(EventClasses::GENERIC, "expire", "k");
-    assert_eq!(c.out.effects, [changed("k"), set, expire]);
+    assert_eq!(c.shard.out.effects, [changed("k"), set, expire]);
     c.exec(&[], &["PUBLISH news hello", "SPUBLISH part x"]);
     let published = |channel: &str, message: &str, sharded| Effect::Published {
         channel: channel.as_bytes().into(),
         message: message.as_bytes().into(),
         sharded,
     };
-    assert_eq!(c.out.effects, [published("news", "hello", false), published("part", "x", true)]);
-    c.time_ms += 10;
+    assert_eq!(
+        c.shard.out.effects,
+        [published("news", "hello", false), published("part", "x", true)]
+    );
+    c.shard.time_ms += 10;
     c.run("DEL k");
-    assert_eq!(c.out.effects, [changed("k"), event(EventClasses::EXPIRED, "expired", "k")]);
+    assert_eq!(c.shard.out.effects, [changed("k"), event(EventClasses::EXPIRED, "expired", "k")]);
     c.run("FLUSHALL");
-    assert_eq!(c.out.effects, [Effect::AllChanged]);
+    assert_eq!(c.shard.out.effects, [Effect::AllChanged]);
 }
 
 #[test]
 fn a_bitfield_that_only_makes_room_has_no_event() {
     let mut c = Client::new();
-    let empty = c.engine.space.memory();
-    c.engine.watch(Watched { events: EventClasses::ALL, keys: true, ..Watched::default() });
+    let empty = c.shard.engine.space.memory();
+    c.shard.engine.watch(Watched { events: EventClasses::ALL, keys: true, ..Watched::default() });
     let refused = "BITFIELD k OVERFLOW FAIL SET u8 80000 300";
     let setbit = event(EventClasses::STRING, "setbit", "k");
     assert_eq!(c.run(refused), "*1\r\n$-1\r\n");
     // It is there and longer than before, which transactions and caches must know.
-    assert_eq!(c.out.effects, [changed("k")]);
+    assert_eq!(c.shard.out.effects, [changed("k")]);
     assert_eq!(c.run("STRLEN k"), ":10001\r\n");
-    assert!(c.engine.space.memory() > empty + 10_000);
+    assert!(c.shard.engine.space.memory() > empty + 10_000);
     c.run(refused);
-    assert!(c.out.effects.is_empty());
+    assert!(c.shard.out.effects.is_empty());
     c.run("DEL k");
-    assert_eq!(c.engine.space.memory(), empty);
+    assert_eq!(c.shard.engine.space.memory(), empty);
     // What one operation may not do, another may.
     c.run(&format!("{refused} SET u8 0 0"));
-    assert_eq!(c.out.effects, [changed("k"), setbit]);
+    assert_eq!(c.shard.out.effects, [changed("k"), setbit]);
 }
 
 #[test]
@@ -731,12 +734,12 @@ fn a_pfadd_that_ends_with_an_error_has_no_event() {
     let mut c = Client::new();
     // A sparse HyperLogLog that ends 255 registers before the last one.
     c.run(&format!("SET k HYLL\u{1}{}\u{7f}\0", "\0".repeat(11)));
-    c.engine.watch(Watched { events: EventClasses::ALL, keys: true, ..Watched::default() });
+    c.shard.engine.watch(Watched { events: EventClasses::ALL, keys: true, ..Watched::default() });
     let elements: String = (0..300).map(|number| format!(" {number}")).collect();
     let before = c.run("GET k");
     let reply = c.run(&format!("PFADD k{elements}"));
     assert_eq!(reply, "-INVALIDOBJ Corrupted HLL object detected\r\n");
-    assert_eq!(c.out.effects, [changed("k")]);
+    assert_eq!(c.shard.out.effects, [changed("k")]);
     let after = c.run("GET k");
     assert!(after.len() > before.len(), "the first elements were added");
 }
@@ -773,7 +776,7 @@ fn a_loaded_key_is_idle_since_its_checkpoint() {
     let mut client = Client::new();
     client.run("SET k v");
     client.restart();
-    client.time_ms += 7000;
+    client.shard.time_ms += 7000;
     assert_eq!(client.run("OBJECT IDLETIME k"), ":7\r\n");
 }
 
@@ -806,17 +809,16 @@ fn a_set_is_stored_in_the_order_asked_for() {
     assert_eq!(client.run("LRANGE d 0 1"), "*2\r\n$1\r\n1\r\n$2\r\n10\r\n");
 }
 
+/// A script has a set in another order than its follower would, and so looks up other keys.
 #[test]
-fn a_copy_of_a_number_counts_alike_however_it_is_kept() {
-    let counts = ["SET n 1234", "APPEND n 34"].map(|second| {
-        let mut client = Client::new();
-        client.run("SET n 12");
-        client.run(second);
-        let before = client.engine.growth();
-        client.run("COPY n m");
-        client.engine.growth() - before
-    });
-    assert_eq!(counts[0], counts[1]);
+fn a_sort_in_a_script_deletes_no_expired_key_that_a_follower_keeps() {
+    let (mut client, mut follower) = (Client::new(), Engine::new(EngineConfig::default()));
+    let sort = "EVAL return(redis.call('sort','s','by','nosort','limit',0,1,'get','w*')) 0";
+    for command in ["SADD s 2 10", "SET w2 x PX 1", "SET w10 x PX 1", sort] {
+        client.run(command);
+        follower.apply_entry(&client.shard.entry, &mut Outcomes::new()).unwrap();
+    }
+    assert_eq!(client.shard.engine.digest(), follower.digest());
 }
 
 #[test]
@@ -827,7 +829,7 @@ fn the_slots_and_what_is_common_weigh_what_maxmemory_counts() {
     }
     client.run(&format!("EVAL return--{} 0", "x".repeat(100_000)));
     let step = holdfast_proto::v1::MoveStep { last: 16_383, ..Default::default() };
-    let engine = &client.engine;
+    let engine = &client.shard.engine;
     let slots: u64 = engine.weigh(&step).unwrap().iter().map(|slot| slot.bytes).sum();
     let counted = engine.memory_used() - engine.clients_memory();
     assert!(counted.abs_diff(slots as usize + engine.common_memory()) < 5000, "{counted} {slots}");
@@ -842,7 +844,8 @@ fn a_slot_weighs_its_few_large_values_among_many_small_ones() {
     client.run("SETRANGE {q}1 5000000 x");
     let slot = Slot::of_key(b"q").get().into();
     let step = holdfast_proto::v1::MoveStep { first: slot, last: slot, ..Default::default() };
-    let megabytes = |client: &Client| client.engine.weigh(&step).unwrap()[0].bytes / 1_000_000;
+    let megabytes =
+        |client: &Client| client.shard.engine.weigh(&step).unwrap()[0].bytes / 1_000_000;
     assert!((5..=7).contains(&megabytes(&client)), "{}", megabytes(&client));
     client.run("DEL {q}1");
     assert_eq!(megabytes(&client), 0);
@@ -863,6 +866,6 @@ fn a_shard_tells_of_the_marks_of_restores_and_imports() {
         ("HSET holdfast:import phase finished", false),
     ] {
         client.run(command);
-        assert_eq!(client.engine.is_being_filled(), expected, "{command}");
+        assert_eq!(client.shard.engine.is_being_filled(), expected, "{command}");
     }
 }

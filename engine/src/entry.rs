@@ -390,8 +390,8 @@ impl Entry {
                 let raw = unsafe { &(*self.payload().cast::<Box<Raw>>()).0 };
                 allocated(size_of::<Raw>()) + allocated(raw.capacity())
             }
-            (Kind::Stream, value) => allocated(size_of::<Stream>()) + value.aggregate_memory(),
-            (_, value) => value.aggregate_memory(),
+            (Kind::Stream, value) => allocated(size_of::<Stream>()) + value.memory(),
+            (_, value) => value.memory(),
         }
     }
 

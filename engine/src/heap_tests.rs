@@ -1,6 +1,6 @@
 //! What the engine says of its memory is compared with what it has allocated: `maxmemory` protects a node only as far as that is true.
 
-use super::overhead::expanded;
+use super::growth::expanded;
 use super::*;
 use crate::memory::allocated;
 use std::alloc::{GlobalAlloc, Layout, System};
@@ -76,8 +76,8 @@ fn memory_of(commands: &str) -> (isize, isize) {
     const KEYS: usize = 12;
     let mut client = Client::new();
     let measure = |client: &mut Client| {
-        client.out = Outcomes::new();
-        (client.engine.memory_used() as isize, HELD.get())
+        (client.shard.out, client.shard.entry) = Default::default();
+        (client.shard.engine.memory_used() as isize, HELD.get())
     };
     // What is there once for all keys comes with the first.
     run_for_key(&mut client, 0, commands);
@@ -188,23 +188,19 @@ fn a_long_value_is_not_held_twice_for_a_look_or_for_nothing() {
     let mut rng = crate::random::Rng::new(1, 0, 0);
     let noise: String = (0..1 << 14).map(|_| format!("{:016x}", rng.next())).collect();
     run_for_key(&mut client, 0, &format!("80*RPUSH k# {noise}; SET other# v"));
-    client.grow_to = client.engine.growth() + (1 << 20);
+    client.room = Some(1 << 20);
     let in_script = |command| format!("EVAL return\tredis.call({command},KEYS[1]) 1 k#");
     for (command, expected) in [
         ("COPY k# new#".to_owned(), "-OOM"),
         ("COPY k# other#".to_owned(), ":0"),
         ("DEBUG OBJECT k#".to_owned(), "+Value"),
-        (in_script("'memory','usage'"), ":2097"),
+        (in_script("'memory','usage'"), ":2"),
         (in_script("'object','encoding'"), "$9\r\nquicklist"),
     ] {
         let before = HELD.get();
         PEAK.set(before);
-        // In a transaction a long script is not put on trial first.
-        let reply = match expanded(&command, 0) {
-            script if script.starts_with("EVAL") => client.exec(&[], &[&script]).remove(0).2,
-            command => client.run(&command),
-        };
-        assert!(reply.trim_start_matches("*1\r\n").starts_with(expected), "{command}: {reply}");
+        let reply = client.run(&expanded(&command, 0));
+        assert!(reply.starts_with(expected), "{command}: {reply}");
         assert!(PEAK.get() - before < 8 << 20, "{command}: {}", PEAK.get() - before);
     }
 }
@@ -232,152 +228,6 @@ fn an_error_takes_little_more_than_what_it_quotes() {
         let times = (PEAK.get() - before) as usize / long.len();
         assert!(times < 7, "{command}: {times} times");
     }
-}
-
-#[test]
-fn nor_do_errors_of_scripts() {
-    let mut client = Client::new();
-    let (long, words) = ("\u{10F7FF}".repeat(1 << 20), "\ta".repeat(2 << 20));
-    let option = "cjson.encode_keep_buffer(('\\255'):rep(2^22))".to_owned();
-    for code in [format!("#!lua{words}\n"), format!("return\t1\t'{long}'"), option] {
-        let (command, before) = (format!("EVAL {code} 0"), HELD.get());
-        PEAK.set(before);
-        // In a transaction a script is not put on trial.
-        let reply = client.exec(&[], &[&command]).remove(0).2;
-        assert!(reply.starts_with("*1\r\n-ERR") && reply.len() < 100_000, "{reply:.100}");
-        assert!(PEAK.get() - before < 40 << 20, "{reply:.100}: {}", PEAK.get() - before);
-    }
-}
-
-#[test]
-fn what_functions_make_for_a_script_ends_at_its_bound() {
-    let mut client = Client::new();
-    client.run("ZADD z 1 a");
-    for (code, peak_mib) in [
-        (r"cjson.encode(('\1'):rep(3e7))", 200),
-        ("cmsgpack.pack({('y'):rep(6e7),('x'):rep(6e7)})", 250),
-        ("local\ts=('x'):rep(1e8)s:gsub('^'..('x'):rep(1e6),('%0'):rep(130))", 350),
-        (r"string.format('%q',('\0'):rep(6e7))", 200),
-        ("loadstring(('function\tf()return{'..('function()end,'):rep(2e5)..'}end\t'):rep(9))", 150),
-        ("redis.setresp(3)redis.call('zrandmember','z',-2500000,'withscores')", 450),
-        (
-            r#"local--[[]]f='t["'..('\255'):rep(3e6)..'"]'loadstring('local\tt={}'..f..'=function(d)if(d==0)then\tbit.tobit()end\t'..f..'(d-1)end\t'..f..'(30)')()"#,
-            100,
-        ),
-    ] {
-        let (command, before) = (format!("EVAL {code} 1 z"), HELD.get());
-        PEAK.set(before);
-        let reply = client.exec(&[], &[&command]).remove(0).2;
-        let peak = (PEAK.get() - before) >> 20;
-        println!("{peak} MiB: {reply:.150}");
-        assert!(reply.starts_with("*1\r\n-ERR") && peak < peak_mib, "{code}");
-    }
-}
-
-#[test]
-fn so_does_the_length_of_what_was_loaded_before() {
-    let (mut client, comment) = (Client::new(), "x".repeat(2 << 20));
-    let code =
-        format!("#!lua\tname=a\nredis.register_function('f',function()return(1)end)--{comment}");
-    let load = format!("FUNCTION LOAD REPLACE {code}");
-    assert_eq!(client.run(&load), "$1\r\na\r\n");
-    let limits = EngineLimits { script_memory_max: 8 << 20, ..EngineLimits::REDIS };
-    client.own(RecordOp::SetLimits, 0, &limits.to_bytes());
-    client.restart();
-    for command in ["FCALL f 0", &load] {
-        assert!(client.run(command).contains("an eighth of script-memory-max"), "{command:.20}");
-    }
-    client.own(RecordOp::SetLimits, 0, &EngineLimits::REDIS.to_bytes());
-    assert_eq!(client.run("FCALL f 0"), ":1\r\n");
-}
-
-#[test]
-fn compiling_holds_no_more_than_a_script_may() {
-    let letter = |number: usize| char::from(b'A' + (number % 26) as u8);
-    let name = |number| [1, 26, 26 * 26, 26 * 26 * 26].map(|unit| letter(number / unit));
-    let block = |at: usize| {
-        let names: Vec<String> =
-            (at * 190..(at + 1) * 190).map(|at| name(at).iter().collect()).collect();
-        format!("do\tlocal\t{}\tend\t", names.join(","))
-    };
-    let nest = |at: usize| {
-        format!("local\tfunction\tf(){}", (at * 87..(at + 1) * 87).map(block).collect::<String>())
-    };
-    let locals = (0..12).map(nest).collect::<String>() + &"end\t".repeat(12);
-    let load = format!(
-        "FUNCTION LOAD #!lua\tname=a\nredis.register_function('f',function()return(1)end){locals}"
-    );
-    let limits = EngineLimits { script_memory_max: 8 << 20, ..EngineLimits::REDIS };
-    let mut client = Client::new();
-    client.own(RecordOp::SetLimits, 0, &limits.to_bytes());
-    let before = HELD.get();
-    PEAK.set(before);
-    assert!(client.run(&load).contains("takes more than script-memory-max"));
-    assert!(PEAK.get() - before < 12 << 20, "{}", PEAK.get() - before);
-
-    // Whether a replica has compiled it under another limit makes no difference.
-    client.own(RecordOp::SetLimits, 0, &EngineLimits::REDIS.to_bytes());
-    assert_eq!(client.run(&load), "$1\r\na\r\n");
-    client.own(RecordOp::SetLimits, 0, &limits.to_bytes());
-    let refusal = client.run("FCALL f 0");
-    assert!(refusal.contains("takes more than script-memory-max"), "{refusal}");
-    client.restart();
-    assert_eq!(client.run("FCALL f 0"), refusal);
-    let before = HELD.get();
-    PEAK.set(before);
-    assert_eq!(client.run("FCALL f 0"), refusal);
-    assert!(PEAK.get() - before < 1 << 20, "it is not compiled again");
-}
-
-/// Each nest has 3 KB, and compiles to 200 KB.
-fn dense_code(nests: usize) -> String {
-    let names = (0..60).map(|at| format!("a{at}")).collect::<Vec<_>>().join(",");
-    let nest = format!("{}return\t{names}\t{}", "function\tf()".repeat(180), "end\t".repeat(180));
-    format!("local\t{names}\tlocal\tfunction\tg(){}end", nest.repeat(nests))
-}
-
-#[test]
-fn many_dense_scripts_in_one_record_are_not_all_kept() {
-    let evals: Vec<_> = (0..300).map(|at| format!("EVAL {}--{at} 0", dense_code(2))).collect();
-    let (mut client, before) = (Client::new(), HELD.get());
-    let limits = EngineLimits { script_memory_max: 16 << 20, ..EngineLimits::REDIS };
-    client.own(RecordOp::SetLimits, 0, &limits.to_bytes());
-    PEAK.set(before);
-    let reply = client.exec(&[], &evals.iter().map(String::as_str).collect::<Vec<_>>()).remove(0).2;
-    assert_eq!(reply.matches("$-1").count(), evals.len());
-    assert!(PEAK.get() - before < 64 << 20, "{}", PEAK.get() - before);
-}
-
-#[test]
-fn nested_functions_do_not_multiply_what_compiling_takes() {
-    let code = dense_code;
-    let mut client = Client::new();
-    assert_eq!(client.run(&format!("EVAL {} 0", code(2))), "$-1\r\n");
-    let digits = format!("EVAL return#{{{}}} 0", "1,".repeat(500_000));
-    assert_eq!(client.run(&digits), ":500000\r\n");
-    for dense in [
-        "a=a<a<a<a<a;",
-        "a=function()end;",
-        "function\tf()a=a,b,c,d,e,f,g,h,i,j,k,l,m,n,o,p,q,r,s,t,u,v,w,x,y,z--twenty-four-bytes-of-it\nend;",
-    ] {
-        let reply = client.run(&format!("EVAL {} 0", dense.repeat(20_000)));
-        assert!(reply.contains("too much for its length"), "{dense}: {reply}");
-    }
-    let small = |at| {
-        format!("redis.register_function('f{at}',function(k,a)return(redis.call('GET',k[1]))end)")
-    };
-    let library = format!("#!lua\tname=a\n{}", (0..5000).map(small).collect::<Vec<_>>().join("\n"));
-    assert_eq!(client.run(&format!("FUNCTION LOAD {library}")), "$1\r\na\r\n");
-    assert!(client.run(&format!("EVAL {} 0", code(300))).contains("too much for its length"));
-
-    // Whether a replica remembers the refusal makes no difference.
-    let eval = format!("EVAL {} 0", code(10));
-    let refusal = client.run(&eval);
-    client.restart();
-    assert!(
-        refusal.contains("too much for its length") && refusal == client.run(&eval),
-        "{refusal}"
-    );
 }
 
 #[test]
@@ -478,37 +328,6 @@ fn usage_of(client: &mut Client, key: &str) -> usize {
 }
 
 #[test]
-fn what_a_script_takes_goes_by_its_bound() {
-    let mut client = Client::new();
-    let limits = EngineLimits { script_memory_max: 16 << 20, ..EngineLimits::REDIS };
-    client.own(RecordOp::SetLimits, 0, &limits.to_bytes());
-    client.restart();
-    client.run("SETRANGE s 20000000 x");
-    let tiny_functions = "f=function()end\t".repeat(300_000);
-    for code in [
-        r"string.format('%q',('\0'):rep(3e7))",
-        r"string.format('%q',('\0'):rep(8e6))",
-        "error(('x'):rep(12e7))",
-        "error(('x'):rep(16e6))",
-        "return\t_G[('x'):rep(16e6)]",
-        "local\ts=('x'):rep(1e7)return{s,s,s,s,s,s}",
-        "local\ts=('x'):rep(1e7)cjson.encode{s,s,s,s,s,s}",
-        "local\ts=('x'):rep(1e7)cmsgpack.pack{s,s,s,s,s,s}",
-        "local\ts=('x'):rep(1e7)struct.pack('ssssssss',s,s,s,s,s,s,s,s)",
-        "redis.call('get','s')",
-        &tiny_functions,
-    ] {
-        let (command, before) = (format!("EVAL {code} 1 s"), HELD.get());
-        PEAK.set(before);
-        let reply = client.exec(&[], &[&command]).remove(0).2;
-        let peak = (PEAK.get() - before) >> 20;
-        println!("{peak} MiB: {reply:.150}");
-        assert!(reply.starts_with("*1\r\n-ERR") && peak < 90, "{code:.80}");
-    }
-    assert_eq!(client.run("EVAL return#('x'):rep(1e7) 0"), ":10000000\r\n");
-}
-
-#[test]
 fn nor_is_a_result_built_that_has_no_room() {
     let mut client = Client::new();
     let long = "x".repeat(1 << 20);
@@ -533,23 +352,21 @@ fn nor_is_a_result_built_that_has_no_room() {
         "SDIFFSTORE to# s#",
         "GEOSEARCHSTORE to# g# FROMLONLAT 1 1 BYRADIUS 1 km",
         "SORT s# ALPHA LIMIT 0 1 STORE to#",
-        "EVAL return(redis.call('SUNION',KEYS[1])) 1 s#",
         "SORT names# BY w* ALPHA LIMIT 0 1 STORE to#",
         "SPOP s# 100",
         "LMOVEM l# to# LEFT RIGHT COUNT 100 BULK",
     ] {
-        client.grow_to = client.engine.growth() + (1 << 20);
+        client.room = Some(1 << 20);
         let before = HELD.get();
         PEAK.set(before);
-        // In a transaction a script is not put on trial.
-        let reply = client.exec(&[], &[&expanded(command, 0)]).remove(0).2;
-        assert!(reply.starts_with("*1\r\n-OOM"), "{command}: {:.100}", reply);
+        let reply = client.run(&expanded(command, 0));
+        assert!(reply.starts_with("-OOM"), "{command}: {:.100}", reply);
         assert!(PEAK.get() - before < 70 << 20, "{command}: {}", PEAK.get() - before);
     }
-    client.grow_to = 0;
+    client.room = None;
     client.run(&format!("SETRANGE bits {} x", 80 << 20));
     for (room_mib, is_refused) in [(90, true), (110, false)] {
-        client.grow_to = client.engine.growth() + (room_mib << 20);
+        client.room = Some(room_mib << 20);
         assert_eq!(client.run("BITOP NOT bits bits").starts_with("-OOM"), is_refused);
     }
 }
@@ -562,7 +379,7 @@ fn scans_and_random_picks_copy_no_more_than_there_is_room_for() {
     run_for_key(&mut client, 0, &fill);
     run_for_key(&mut client, 0, &format!("5*HSET few# ${} 1", long.repeat(10)));
     for (left_mib, is_short) in [(40, true), (1000, false)] {
-        client.engine.bound_replies(crate::ReplyBounds::within(left_mib << 20, 1, true));
+        client.shard.engine.bound_replies(crate::ReplyBounds::within(left_mib << 20, 1, true));
         let mut read = |command| client.read(0, &expanded(command, 0)).1;
         for command in
             ["SRANDMEMBER s# 60", "HRANDFIELD h# 30", "SRANDMEMBER s# 20", "HRANDFIELD few# 4"]
@@ -582,7 +399,7 @@ fn nor_does_the_scan_of_a_collection() {
         client.run(&format!("SADD s{members}"));
     }
     for (left_mib, is_short) in [(40, true), (1000, false)] {
-        client.engine.bound_replies(crate::ReplyBounds::within(left_mib << 20, 1, true));
+        client.shard.engine.bound_replies(crate::ReplyBounds::within(left_mib << 20, 1, true));
         let reply = client.read(0, "SSCAN s 0 COUNT 1000000").1;
         assert_eq!(reply.starts_with("*2\r\n$1\r\n0\r\n"), !is_short);
     }
@@ -595,7 +412,7 @@ fn nor_by_a_read() {
     run_for_key(&mut client, 0, &format!("60*ZADD z# 1 ${long}; 60*SADD s# ${long}; SET short# x"));
     client.run(&expanded(&format!("SETRANGE long# {} x", 30 << 20), 0));
     for (left_mib, is_refused) in [(40, true), (1000, false)] {
-        client.engine.bound_replies(crate::ReplyBounds::within(left_mib << 20, 1, true));
+        client.shard.engine.bound_replies(crate::ReplyBounds::within(left_mib << 20, 1, true));
         for command in [
             "ZINTERCARD 2 z# s#",
             "ZDIFF 2 z# z#",
@@ -657,7 +474,7 @@ fn nor_is_a_payload_that_no_reply_has_room_for() {
 }
 
 #[test]
-fn lists_of_short_nodes_take_what_their_content_counts_once_loaded_or_copied() {
+fn lists_of_short_nodes_are_merged_once_loaded_or_copied() {
     use crate::config::EngineLimits;
     use crate::value::list::{End, List};
     use crate::value::{Value, ValueRef};
@@ -670,7 +487,7 @@ fn lists_of_short_nodes_take_what_their_content_counts_once_loaded_or_copied() {
     for make in [&load as &dyn Fn() -> Value, &|| value.to_value()] {
         let before = HELD.get();
         let Value::List(made) = make() else { unreachable!() };
-        assert!(HELD.get() - before < crate::growth::content_len(value) as isize);
+        assert!(HELD.get() - before < 10_000 * (1 + crate::growth::ELEMENT) as isize);
         assert!(made.iter().eq(list.iter()));
     }
 }

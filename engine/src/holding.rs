@@ -1,12 +1,12 @@
 //! How much of its replies a replica holds.
 //!
-//! A short request can have a reply of half a gigabyte, every replica makes it, and after a restart all shards of a node do so at once.
-//! What a reply is *for the log* (its length, whether it is too long) is the same on all replicas. Whether its bytes are written down
-//! is each one's own affair, and goes by what its node has left: if they are not, an error takes its place.
+//! A short request can have a reply of half a gigabyte. Followers compute the replies of plain writes too, and after a restart
+//! all shards of a node do so at once. How much of that a replica holds goes by what its node has left, and has no bearing on the
+//! data: an error takes the place of a reply that is not held.
 
-use crate::growth::Scratch;
 use crate::lane::{KEPT_BYTES_MAX, KeptRoom, SHORT_REPLY};
 use crate::reply::Reply;
+use crate::scratch::Scratch;
 
 const NOT_HELD: &str =
     "ERR the command was executed, but its reply is too long for the memory that its node has left";
@@ -50,7 +50,7 @@ impl ReplyBounds {
         Self {
             read: (left / 4 * 3).max(ANSWERED_MIN),
             record,
-            // Records are put off before that, unless their replies may be others on other replicas.
+            // Requests are deferred before that.
             entry: if is_awaited { record + ANSWERED_MIN } else { spare },
             kept: spare.min(KEPT_BYTES_MAX),
             kept_taken: share(left / 2),

@@ -4,7 +4,7 @@
 //! entry says under which level it is to be applied, and a build applies it as that level did. The cluster's
 //! level rises when all of its nodes know the next one; until then nobody behaves in the new way.
 //!
-//! Whatever changes what a logged command does to the data, or what it answers, needs a level that no release knows:
+//! Whatever changes what a logged command does to the data, or the errors with which it leaves them alone, needs a level that no release knows:
 //!
 //! 1. Raise [`LEVEL`] by one, and say here what is different.
 //! 2. Branch where it happens, on the level of the keyspace. A new command needs no branch, only a `level` in the
@@ -15,10 +15,23 @@ pub use holdfast_proto::level::{EXECUTE_FIRST, LEVEL_MIN};
 
 /// The highest level that this build knows.
 ///
-/// 34: an import's transaction ends at its first write that fails; worker ids carry a nonce, and are retired by their number.
-///
-/// 35: [`EXECUTE_FIRST`]. From here on only a change in what a write command does needs a level.
+/// 35: [`EXECUTE_FIRST`], the oldest of which entries are applied.
 pub const LEVEL: u16 = 35;
 
-/// The last level under which [`Engine::apply`](crate::Engine::apply) takes requests as they come from clients.
-pub const LOG_FIRST: u16 = EXECUTE_FIRST - 1;
+/// A log entry of a format version that this build does not apply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}", holdfast_proto::level::describe_unknown(*.0))]
+pub struct UnsupportedLevel(pub u16);
+
+impl UnsupportedLevel {
+    /// It is from before [`EXECUTE_FIRST`], and the bridge release applies it. Otherwise only a newer build does.
+    pub fn is_too_old(self) -> bool {
+        self.0 < EXECUTE_FIRST
+    }
+}
+
+/// The one check of an entry's format version.
+#[inline]
+pub(crate) fn check_entry(level: u16, level_max: u16) -> Result<(), UnsupportedLevel> {
+    (EXECUTE_FIRST..=level_max).contains(&level).ok_or(UnsupportedLevel(level))
+}

@@ -38,19 +38,19 @@ mod memory;
 mod migration;
 mod num;
 mod outcome;
-mod overdue;
-mod overhead;
+
 mod random;
 pub mod rdb;
 mod record_kinds;
 pub mod replay;
 mod replication;
 mod reply;
+mod scratch;
 mod script;
 mod server;
 mod snapshot_read;
 mod standalone;
-mod swelling;
+
 mod table;
 pub mod value;
 
@@ -58,20 +58,19 @@ pub use audit::AuditPosition;
 pub use checkpoint::{CheckpointOutlet, CheckpointStep, CheckpointSummary, LoadError, TrialLoad};
 pub use config::{EngineConfig, EngineLimits, SCRIPT_BUDGET_DEFAULT};
 pub use effect::{Effect, Watched};
-pub use engine::{Allowance, Engine, Execution, ReadOutcome, Stats, visit_loaded_code};
+pub use engine::{Allowance, Engine, Execution, ReadOutcome, Stats};
 pub use evict::{EvictionConfig, Victim};
 pub use expire::NAMES_BYTES_MAX;
 pub use growth::NO_GROWTH;
 pub use holdfast_proto::parameters::EvictPolicy;
 pub use holding::ReplyBounds;
 pub use keyspace::DueFields;
-pub use level::{EXECUTE_FIRST, LEVEL, LEVEL_MIN, LOG_FIRST};
+pub use level::{EXECUTE_FIRST, LEVEL, LEVEL_MIN, UnsupportedLevel};
 pub use lookahead::{Coming, Lookahead, Records};
 pub use migration::{Gate, MoveError};
 pub use outcome::{Completion, Outcomes};
-pub use overdue::Overdue;
-pub use record_kinds::{may_run_script, may_take_much, reads_by_script, weight};
+
+pub use record_kinds::{may_run_script, reads_by_script, visit_loaded_code};
 pub use script::{BusyScript, CodeRoom, InterpreterBounds, Kill, Lender, Lent, Trial};
 pub use server::Server;
 pub use standalone::Standalone;
-pub use swelling::SwellingBound;

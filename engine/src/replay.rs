@@ -1,17 +1,16 @@
 //! A log applied outside of a replica, to have the state of some moment again.
 
 use crate::checkpoint::CheckpointStep;
-use crate::overdue::Overdue;
+use crate::level::{self, UnsupportedLevel};
 use crate::replication::effects::{self, Step};
-use crate::{Engine, EngineConfig, LEVEL, LEVEL_MIN, MoveError, Outcomes, ReplyBounds};
+use crate::{Engine, EngineConfig, MoveError, Outcomes, ReplyBounds};
 use holdfast_proto::frame::{
     BATCH_HEADER_LEN, BatchHeader, RECORD_HEADER_LEN, RecordHeader, SetAside, sets_aside,
 };
-use holdfast_proto::ids::{LogIndex, WorkerId};
+use holdfast_proto::ids::LogIndex;
 use holdfast_proto::v1;
 use std::collections::BTreeMap;
 use std::io::{self, Read};
-use std::sync::Arc;
 
 /// Stands for all records of an entry.
 const ALL: u32 = u32::MAX;
@@ -33,6 +32,17 @@ pub enum ReplayError {
          backup that followed it"
     )]
     Resharded { index: u64 },
+}
+
+impl ReplayError {
+    /// The entry is from before format version 35, and the bridge release applies it.
+    pub fn is_too_old(self) -> bool {
+        matches!(self, Self::Level { level, .. } if UnsupportedLevel(level).is_too_old())
+    }
+
+    pub(crate) fn of_level(index: u64, UnsupportedLevel(level): UnsupportedLevel) -> Self {
+        Self::Level { index, level }
+    }
 }
 
 /// A record of the log on its own.
@@ -82,10 +92,7 @@ pub struct Replay {
     outcomes: Outcomes,
     /// Records that are not to be executed, by entry.
     aside: BTreeMap<LogIndex, u32>,
-    /// Entries from which on no client's record is executed, each until the entry that says so is met.
-    rests: Vec<LogIndex>,
-    /// Likewise, records from which on commands are put off.
-    backlogs: Vec<(LogIndex, u32)>,
+
     /// It goes through moves of slots: the state will not be put together with other shards'.
     pub alone: bool,
 }
@@ -96,27 +103,15 @@ impl Replay {
             engine: unobserved(engine),
             outcomes: Outcomes::new(),
             aside: BTreeMap::new(),
-            rests: Vec::new(),
-            backlogs: Vec::new(),
+
             alone: false,
         }
     }
 
     /// Learns what an entry says about earlier ones. Before those are applied: their records have ended the
-    /// processes that tried to execute them.
+    /// processes that tried to apply them. With a second record of one entry, all of that entry is refused.
     pub fn look_ahead(&mut self, entry: &[u8]) {
-        let Some(decision @ SetAside { index, record }) = SetAside::of_entry(entry) else { return };
-        if let Some(first) = decision.backlog_from() {
-            self.backlogs.push((index, first));
-        } else if record == SetAside::REST {
-            self.rests.push(index);
-        } else {
-            self.leave_out(index, record);
-        }
-    }
-
-    /// This record is refused when its turn comes; with a second one of the same entry, all of that.
-    pub fn leave_out(&mut self, index: LogIndex, record: u32) {
+        let Some(SetAside { index, record }) = SetAside::of_entry(entry) else { return };
         let known = self.aside.entry(index).or_insert(record);
         if *known != record {
             *known = ALL;
@@ -136,19 +131,8 @@ impl Replay {
         mut stop: impl FnMut(u64, &Record<'_>) -> bool,
     ) -> Result<bool, ReplayError> {
         let (batch, records) = records(index, entry)?;
-        if !(LEVEL_MIN..=LEVEL).contains(&batch.level) {
-            return Err(ReplayError::Level { index, level: batch.level });
-        }
-        if let Some(SetAside { index: first, record: SetAside::REST }) = SetAside::of_entry(entry)
-            && let Some(at) = self.rests.iter().position(|known| *known == first)
-        {
-            self.rests.swap_remove(at);
-        }
-        if let Some(decision) = SetAside::of_entry(entry) {
-            self.backlogs.retain(|(index, first)| SetAside::backlog(*index, *first) != decision);
-        }
-        let backlog = self.backlogs.iter().min().copied();
-        let is_in_rest = self.rests.iter().any(|first| first.0 <= index);
+        let unsupported = |level| ReplayError::of_level(index, level);
+        level::check_entry(batch.level, self.engine.cfg.level_max).map_err(unsupported)?;
         let aside = self.aside.get(&LogIndex(index)).copied();
         for record in records {
             let record = record?;
@@ -157,16 +141,12 @@ impl Replay {
             }
             let Record { number, header, body } = record;
             let slots_epoch = self.engine.slots_epoch();
-            if aside.is_some_and(|aside| aside == number || aside == ALL)
-                || is_in_rest && header.worker != WorkerId::SHARD
-            {
+            if aside.is_some_and(|aside| aside == number || aside == ALL) {
                 self.engine.refuse(&batch, &header, REFUSED, &mut self.outcomes);
-            } else if header.is_command()
-                && backlog.is_some_and(|first| first <= (LogIndex(index), number))
-            {
-                self.engine.put_off_with_backlog(&batch, number, &header, &mut self.outcomes);
             } else {
-                self.engine.apply(&batch, number, &header, body, &mut self.outcomes);
+                self.engine
+                    .apply(&batch, number, &header, body, &mut self.outcomes)
+                    .map_err(unsupported)?;
             }
             self.outcomes.clear();
             self.engine.collect_garbage();
@@ -220,8 +200,6 @@ impl Replay {
 }
 
 fn unobserved(mut engine: Engine) -> Engine {
-    // Replicas may have left out reads that would take hours.
-    engine.heed(Arc::new(Overdue::always()));
     engine.bound_replies(ReplyBounds::within(0, 1, false));
     engine
 }
@@ -254,6 +232,7 @@ impl Read for StateFile {
 mod tests {
     use super::*;
     use crate::rdb::{FileItem, FileReader};
+    use crate::{EXECUTE_FIRST, LEVEL};
     use bytes::{BufMut as _, BytesMut};
     use holdfast_proto::frame::RecordOp;
     use holdfast_proto::ids::WorkerId;
@@ -330,36 +309,6 @@ mod tests {
     }
 
     #[test]
-    fn nor_is_the_rest_up_to_the_entry_that_says_so() {
-        let mut replay = replay();
-        let rest = SetAside { index: LogIndex(3), record: SetAside::REST }.entry(LEVEL, 1000);
-        replay.look_ahead(&rest);
-        let set = |seq, key| entry(1000, seq, &[&format!("SET {key}{{a}} 1")]);
-        let log = [set(1, "a"), set(2, "b"), set(3, "c"), rest.to_vec(), set(4, "d")];
-        for (index, entry) in (2..).zip(log) {
-            assert_eq!(replay.apply(index, &entry, |_, _| false), Ok(false));
-        }
-        assert_eq!(keys(replay), ["a{a}", "d{a}"]);
-    }
-
-    #[test]
-    fn what_is_put_off_with_a_backlog_may_come_again() {
-        let mut replay = replay();
-        let decision = SetAside::backlog(LogIndex(2), 1).entry(LEVEL, 1000);
-        replay.look_ahead(&decision);
-        let log = [
-            entry(1000, 1, &["SET a{a} 1", "SET b{a} 1"]),
-            entry(1000, 3, &["SET c{a} 1"]),
-            decision.to_vec(),
-            entry(1000, 2, &["SET d{a} 1"]),
-        ];
-        for (index, entry) in (2..).zip(log) {
-            assert_eq!(replay.apply(index, &entry, |_, _| false), Ok(false));
-        }
-        assert_eq!(keys(replay), ["a{a}", "d{a}"]);
-    }
-
-    #[test]
     fn what_is_not_understood_is_named() {
         let mut replay = replay();
         let go_on = |_: u64, _: &Record<'_>| false;
@@ -368,13 +317,17 @@ mod tests {
         for len in 0..whole.len() {
             assert_eq!(replay.apply(2, &whole[..len], go_on), unreadable, "{len}");
         }
-        for level in [LEVEL_MIN - 1, LEVEL + 1] {
+        for level in [EXECUTE_FIRST - 1, LEVEL + 1] {
             let mut unknown = whole.clone();
             unknown[2..4].copy_from_slice(&level.to_le_bytes());
+            let error = replay.apply(2, &unknown, go_on).unwrap_err();
             assert_eq!(
-                replay.apply(2, &unknown, go_on),
-                Err(ReplayError::Level { index: 2, level })
+                (error, error.is_too_old()),
+                (ReplayError::Level { index: 2, level }, level < LEVEL)
             );
+            let mut follower = Engine::new(EngineConfig::default());
+            assert!(follower.apply_entry(&unknown, &mut Outcomes::new()).is_err());
+            assert_eq!((follower.key_count(0), follower.time_ms()), (0, 0));
         }
     }
 }

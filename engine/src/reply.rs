@@ -62,10 +62,6 @@ impl<'a> Reply<'a> {
         self.skipped
     }
 
-    pub(crate) fn has_no_room(&self) -> bool {
-        self.room == 0
-    }
-
     /// Follows from the sum of what was to be written, in whatever order: replicas agree on it.
     pub(crate) fn is_too_long(&self) -> bool {
         self.cut > 0 || self.len() > self.room

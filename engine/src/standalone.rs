@@ -116,7 +116,8 @@ impl Engine {
         let (batch, records) = replay::records(0, entry)?;
         for record in records {
             let record = record?;
-            self.apply(&batch, record.number, &record.header, record.body, out);
+            self.apply(&batch, record.number, &record.header, record.body, out)
+                .map_err(|level| ReplayError::of_level(0, level))?;
         }
         Ok(())
     }

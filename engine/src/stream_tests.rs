@@ -8,11 +8,11 @@ const ENTRY: &str = "*1\r\n*2\r\n$1\r\ns\r\n*1\r\n*2\r\n$3\r\n5-1\r\n*2\r\n$1\r\
 fn ids_come_from_cluster_time() {
     let mut client = Client::new();
     assert_eq!(client.run("XADD s * f v"), "$9\r\n1000001-0\r\n");
-    client.time_ms -= 1;
+    client.shard.time_ms -= 1;
     assert_eq!(client.run("XADD s * f v"), "$9\r\n1000001-1\r\n");
-    client.time_ms -= 1000;
+    client.shard.time_ms -= 1000;
     assert_eq!(client.run("XADD s * f v"), "$9\r\n1000001-2\r\n");
-    client.time_ms += 5000;
+    client.shard.time_ms += 5000;
     assert_eq!(client.run("XADD s * f v"), "$9\r\n1004003-0\r\n");
     assert_eq!(client.run("XADD s 1004004-* f v"), "$9\r\n1004004-0\r\n");
 }
@@ -25,7 +25,7 @@ fn every_reader_gets_what_comes_after_it_asked() {
         assert_eq!(client.all("XREAD BLOCK 0 STREAMS s $"), blocked(seq));
     }
     assert_eq!(
-        client.read(client.time_ms, "XREAD BLOCK 0 STREAMS s $").0,
+        client.read(client.shard.time_ms, "XREAD BLOCK 0 STREAMS s $").0,
         ReadOutcome::NotReadOnly
     );
     client.restart();
@@ -35,7 +35,7 @@ fn every_reader_gets_what_comes_after_it_asked() {
         [reply(5, "$3\r\n5-1\r\n"), reply(2, ENTRY), reply(3, ENTRY), reply(4, ENTRY)]
     );
     // What is there is read at once, without a record.
-    let now_ms = client.time_ms;
+    let now_ms = client.shard.time_ms;
     let read = client.read(now_ms, "XREAD BLOCK 0 STREAMS s 5-0");
     assert_eq!(read, (ReadOutcome::Done, ENTRY.to_owned()));
 }
@@ -49,15 +49,15 @@ fn what_is_gone_again_wakes_nobody() {
     assert_eq!(client.run("XLEN s"), ":0\r\n");
     assert_eq!(client.run("DEL s"), ":1\r\n");
     assert_eq!(client.run("LPUSH s x"), ":1\r\n");
-    assert_eq!(client.engine.stats().blocked_commands, 1);
+    assert_eq!(client.shard.engine.stats().blocked_commands, 1);
 }
 
 #[test]
 fn readers_time_out_and_do_not_wait_in_transactions() {
     let mut client = Client::new();
     assert_eq!(client.all("XREAD BLOCK 100 STREAMS s $"), blocked(1));
-    assert_eq!(client.engine.next_unblock_at(), Some(1_000_101));
-    client.time_ms += 200;
+    assert_eq!(client.shard.engine.next_unblock_at(), Some(1_000_101));
+    client.shard.time_ms += 200;
     let ended = client.unblock(1, UnblockReason::Timeout);
     assert!(ended.contains(&reply(1, "*-1\r\n")), "{ended:?}");
     let exec = client.exec(&[], &["XREAD BLOCK 0 STREAMS s $", "XADD s 5-1 f v"]);
@@ -95,13 +95,13 @@ fn waiting_for_a_group_ends_with_it() {
         assert_eq!(client.all("XREADGROUP GROUP g a BLOCK 0 STREAMS s >"), blocked(2));
         assert_eq!(client.all("XREAD BLOCK 0 STREAMS s $"), blocked(3));
         assert_eq!(client.all(end), [reply(4, answer), reply(2, error)], "{end}");
-        assert_eq!(client.engine.stats().blocked_commands, 1, "{end}");
+        assert_eq!(client.shard.engine.stats().blocked_commands, 1, "{end}");
     }
     let mut client = Client::new();
     client.run("XGROUP CREATE s g $ MKSTREAM");
     client.run("PEXPIRE s 50");
     assert_eq!(client.all("XREADGROUP GROUP g a BLOCK 0 STREAMS s >"), blocked(3));
-    client.time_ms += 100;
+    client.shard.time_ms += 100;
     assert_eq!(client.own(RecordOp::Expire, 0, &encode("s")), [reply(3, no_group)]);
 }
 
@@ -111,16 +111,16 @@ fn consumers_are_seen_and_active() {
     client.run("XADD s 5-1 f v");
     client.run("XGROUP CREATE s g 0");
     client.run("XREADGROUP GROUP g busy STREAMS s >");
-    let read_at = client.time_ms;
+    let read_at = client.shard.time_ms;
     client.run("XREADGROUP GROUP g idle STREAMS s >");
-    client.time_ms += 1000;
+    client.shard.time_ms += 1000;
     client.run("XREADGROUP GROUP g busy STREAMS s >");
     client.restart();
     let info = client.run("XINFO STREAM s FULL");
     let times = |seen: u64, active: &str| {
         format!("$9\r\nseen-time\r\n:{seen}\r\n$11\r\nactive-time\r\n:{active}\r\n")
     };
-    assert!(info.contains(&times(client.time_ms - 1, &read_at.to_string())), "{info}");
+    assert!(info.contains(&times(client.shard.time_ms - 1, &read_at.to_string())), "{info}");
     assert!(info.contains(&times(read_at + 1, "-1")), "{info}");
     // Reading through a group is no modification of the key.
     let watched = client.watch("s");
@@ -285,10 +285,10 @@ fn a_long_name_is_digested_once_however_many_entries_it_owns() {
     let mut client = Client::new();
     client.run("XGROUP CREATE s g 0 MKSTREAM");
     (0..20_000).for_each(|_| drop(client.run("XADD s * f v")));
-    let before = client.engine.audit(crate::AuditPosition::default(), 4000);
+    let before = client.shard.engine.audit(crate::AuditPosition::default(), 4000);
     let read = client.run(&format!("XREADGROUP GROUP g {} STREAMS s >", "n".repeat(64 << 20)));
     assert!(read.starts_with("*1\r\n*2\r\n$1\r\ns\r\n*20000\r\n"), "{read:.40}");
-    assert_ne!(client.engine.audit(crate::AuditPosition::default(), 4000), before);
+    assert_ne!(client.shard.engine.audit(crate::AuditPosition::default(), 4000), before);
     assert_eq!(client.run("COPY s {s}copy"), ":1\r\n");
 }
 
@@ -301,7 +301,7 @@ fn claimed_ids(client: &mut Client) -> String {
 /// How many pending entries the next read that claims would look at.
 fn looked_at(client: &mut Client) -> usize {
     let clock = Clock { now_ms: 0, applied_ms: 0, apply: true, script: false };
-    let mut keys = client.engine.space.keys(0, clock);
+    let mut keys = client.shard.engine.space.keys(0, clock);
     keys.stream_mut(b"s").unwrap().unwrap().group(b"g").unwrap().turn_count()
 }
 

@@ -15,7 +15,7 @@ fn the_first_to_wait_is_served_first() {
         ]
     );
     assert_eq!(client.run("LRANGE b 0 -1"), "*1\r\n$1\r\n3\r\n");
-    assert_eq!(client.engine.stats().blocked_commands, 0);
+    assert_eq!(client.shard.engine.stats().blocked_commands, 0);
 }
 
 #[test]
@@ -70,16 +70,16 @@ fn a_resent_wait_goes_on_under_its_new_tag() {
 fn waits_end_by_time_out() {
     let mut client = Client::new();
     assert_eq!(client.all("BLPOP k 0.5"), blocked(1));
-    let deadline = client.engine.next_unblock_at().unwrap();
-    assert_eq!(deadline, client.time_ms + 500);
-    assert_eq!(client.engine.due_unblocks(deadline - 1, |_| true).count(), 0);
+    let deadline = client.shard.engine.next_unblock_at().unwrap();
+    assert_eq!(deadline, client.shard.time_ms + 500);
+    assert_eq!(client.shard.engine.due_unblocks(deadline - 1, |_| true).count(), 0);
     assert_eq!(client.unblock(1, UnblockReason::Timeout), [], "too early");
-    let due: Vec<_> = client.engine.due_unblocks(deadline, |_| false).collect();
+    let due: Vec<_> = client.shard.engine.due_unblocks(deadline, |_| false).collect();
     assert_eq!(due, [(WorkerId(1), Slot::default(), 1)]);
-    client.time_ms = deadline;
+    client.shard.time_ms = deadline;
     assert_eq!(client.unblock(1, UnblockReason::Timeout), [reply(1, "*-1\r\n")]);
     assert_eq!(client.run("LPUSH k x"), ":1\r\n");
-    assert_eq!(client.engine.next_unblock_at(), None);
+    assert_eq!(client.shard.engine.next_unblock_at(), None);
 }
 
 #[test]
@@ -91,7 +91,8 @@ fn few_waiters_run_their_commands_again_in_one_entry() {
         client.run(&format!("XREADGROUP GROUP g c STREAMS {key} >"));
         client.all(&format!("XREADGROUP GROUP g d BLOCK 9000 CLAIM 5000 STREAMS {key} >"));
     }
-    let due_after = |ms| client.engine.due_unblocks(client.time_ms + ms, |_| true).count();
+    let due_after =
+        |ms| client.shard.engine.due_unblocks(client.shard.time_ms + ms, |_| true).count();
     assert_eq!([0, 6000, 10_000].map(due_after), [0, 4, 20]);
 }
 
@@ -107,7 +108,7 @@ fn nor_do_all_of_one_key() {
     for _ in 0..150 {
         client.all("XREADGROUP GROUP g d BLOCK 0 MAXSIZE 1 CLAIM 5000 STREAMS s >");
     }
-    client.time_ms += 6000;
+    client.shard.time_ms += 6000;
     let served = [0, 64, 128].map(|nth| client.unblock(first + nth, UnblockReason::Timeout));
     assert_eq!(served.each_ref().map(Vec::len), [64, 64, 22]);
     assert!(served.concat().iter().map(|answer| answer.0).eq(first..first + 150));
@@ -125,68 +126,8 @@ fn and_only_one_if_its_stream_has_a_long_node() {
     for _ in 0..2 {
         client.all("XREADGROUP GROUP g d BLOCK 0 COUNT 1 CLAIM 5000 STREAMS s >");
     }
-    client.time_ms += 6000;
+    client.shard.time_ms += 6000;
     assert_eq!([0, 1].map(|nth| client.unblock(first + nth, UnblockReason::Timeout).len()), [1, 1]);
-}
-
-#[test]
-fn the_waiters_of_one_record_claim_only_so_much() {
-    let mut client = Client::new();
-    for _ in 0..10_000 {
-        client.run("XADD s * f v");
-    }
-    for group in 0..3 {
-        client.run(&format!("XGROUP CREATE s {group} 0"));
-        client.run(&format!("XREADGROUP GROUP {group} c STREAMS s >"));
-    }
-    let first = client.next;
-    for group in 0..3 {
-        client.all(&format!("XREADGROUP GROUP {group} d BLOCK 0 CLAIM 5000 STREAMS s >"));
-    }
-    let served = [0, 2].map(|nth| {
-        client.time_ms += 6000;
-        client.unblock(first + nth, UnblockReason::Timeout).len()
-    });
-    assert_eq!(served, [2, 1]);
-    client.time_ms += 6000;
-    let own = client.all("XREADGROUP GROUP 0 e CLAIM 5000 STREAMS s >");
-    assert!(own[0].2.contains("*10000\r\n"), "a command that has not waited gets all");
-}
-
-#[test]
-fn nor_do_they_get_all_of_a_stream_that_is_new_again() {
-    let mut client = Client::new();
-    for _ in 0..10 {
-        client.run(&format!("XADD s * f {}", "x".repeat(1 << 20)));
-    }
-    for group in 0..3 {
-        client.run(&format!("XGROUP CREATE s {group} $"));
-        client.all(&format!("XREADGROUP GROUP {group} c BLOCK 0 STREAMS s >"));
-        client.run(&format!("XGROUP SETID s {group} 0"));
-    }
-    let mib: Vec<_> =
-        client.all("XADD s * f v").iter().map(|answer| answer.2.len() >> 20).collect();
-    assert_eq!(mib, [0, 10, 3, 1]);
-}
-
-#[test]
-fn nor_an_entry_of_each_of_many_streams() {
-    let mut client = Client::new();
-    let streams: Vec<_> = (0..20).map(|number| format!("s{number}")).collect();
-    for stream in &streams {
-        client.run(&format!("XADD {stream} * f {}", "x".repeat(1 << 20)));
-        client.run(&format!("XGROUP CREATE {stream} g $"));
-    }
-    client.all(&format!(
-        "XREADGROUP GROUP g c BLOCK 0 STREAMS {}{}",
-        streams.join(" "),
-        " >".repeat(20)
-    ));
-    for stream in &streams {
-        client.run(&format!("XGROUP SETID {stream} g 0"));
-    }
-    assert_eq!(client.all("XADD s0 * f v")[1].2.len() >> 20, 13);
-    assert_eq!(client.run("XREADGROUP GROUP g c STREAMS s19 >").len() >> 20, 1);
 }
 
 #[test]
@@ -201,7 +142,7 @@ fn nor_do_many_run_together_that_have_much_pending() {
     for _ in 0..64 {
         client.all("XREADGROUP GROUP g d BLOCK 0 COUNT 1 CLAIM 5000 STREAMS s >");
     }
-    client.time_ms += 6000;
+    client.shard.time_ms += 6000;
     assert!((2..64).contains(&client.unblock(first, UnblockReason::Timeout).len()));
 }
 
@@ -210,8 +151,8 @@ fn long_waiters_share_half_of_the_room() {
     let mut client = Client::new();
     let mut waits = |name: String| {
         // As a primary allows it.
-        let left = (32usize << 20).saturating_sub(client.engine.memory_used());
-        client.grow_to = client.engine.growth() + left as u64 + 2;
+        let left = (32usize << 20).saturating_sub(client.shard.engine.memory_used());
+        client.room = Some(left as u64 + 2);
         client.all(&format!("BLPOP {name} 0"))[0].1 == AnswerStatus::Blocked
     };
     assert_eq!((0..20).filter(|it| waits(format!("{it}{}", "k".repeat(1 << 20)))).count(), 5);
@@ -226,7 +167,7 @@ fn waits_end_for_clients_that_left() {
     assert_eq!(client.unblock(1, UnblockReason::Gone), []);
     let error = "-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n";
     assert_eq!(client.unblock(2, UnblockReason::Error), [reply(2, error)]);
-    assert_eq!(client.engine.stats().blocked_commands, 0);
+    assert_eq!(client.shard.engine.stats().blocked_commands, 0);
 }
 
 #[test]
@@ -254,7 +195,7 @@ fn how_a_string_is_stored_does_not_decide_who_is_served_first() {
                 client.restart();
             }
             let answers = client.exec(&[], &[change, "RPUSH j a", "DEL k", "RPUSH k b"]);
-            (answers, client.engine.digest())
+            (answers, client.shard.engine.digest())
         };
         assert_eq!(outcome(false), outcome(true), "{make}, {change}");
     }
@@ -269,7 +210,8 @@ fn suspend(client: &mut Client, seq: u64, tag: u64) {
 fn a_suspended_wait_takes_nothing_until_it_is_sent_again() {
     let mut client = Client::new();
     assert_eq!(client.all("BLPOP other k 0"), blocked(1));
-    let absent = |client: &Client, one| client.engine.waiters_of_absent(&[WorkerId(one)]).count();
+    let absent =
+        |client: &Client, one| client.shard.engine.waiters_of_absent(&[WorkerId(one)]).count();
     assert_eq!((absent(&client, 1), absent(&client, 2)), (0, 1));
     suspend(&mut client, 1, 1);
     assert_eq!(absent(&client, 2), 0);
@@ -278,27 +220,6 @@ fn a_suspended_wait_takes_nothing_until_it_is_sent_again() {
     let header = RecordHeader { tag: 77, ..client.header(RecordOp::Command, 1) };
     let answers = client.send(header, &encode("BLPOP other k 0"));
     assert_eq!(answers[1], reply(77, "*2\r\n$1\r\nk\r\n$1\r\nx\r\n"));
-}
-
-#[test]
-fn suspended_waits_that_come_again_within_a_backlog_are_served() {
-    let mut client = Client::new();
-    for seq in 1..=2 {
-        assert_eq!(client.all("BLPOP k 0"), blocked(seq));
-        suspend(&mut client, seq, seq);
-    }
-    client.worker = 2;
-    client.next = 1;
-    assert_eq!(client.run("RPUSH k x y"), ":2\r\n");
-    let (level, time_ms) = (crate::LOG_FIRST, client.time_ms);
-    let batch = BatchHeader { level, count: 2, time_ms, seed: 1, grow_to: u64::MAX };
-    for seq in 1..=2 {
-        let header = client.header(RecordOp::Command, seq);
-        let header = RecordHeader { worker: WorkerId(1), first_unacked: 1, ..header };
-        client.engine.put_off_with_backlog(&batch, seq as u32 - 1, &header, &mut client.out);
-    }
-    client.restart();
-    assert_eq!(client.run("LLEN k"), ":0\r\n");
 }
 
 #[test]
@@ -318,9 +239,9 @@ fn a_wait_for_many_streams_is_run_once_when_all_change() {
     let wait = format!("XREAD BLOCK 0 STREAMS {}{}", keys.join(" "), " 99-0".repeat(100));
     assert_eq!(client.all(&wait), blocked(1));
     let adds: Vec<_> = keys.iter().map(|key| format!("XADD {key} 1-1 f v")).collect();
-    let before = client.engine.stats().commands;
+    let before = client.shard.engine.stats().commands;
     client.exec(&[], &adds.iter().map(String::as_str).collect::<Vec<_>>());
-    assert_eq!(client.engine.stats().commands - before, 101);
+    assert_eq!(client.shard.engine.stats().commands - before, 101);
     assert_eq!(client.all("XADD s50 100-0 f v")[1].0, 1);
 }
 
@@ -335,48 +256,19 @@ fn an_element_that_moves_to_and_fro_has_few_waiters_run_in_vain() {
     for wait in waits {
         (0..600).for_each(|_| drop(client.all(wait)));
     }
-    let before = client.engine.stats().commands;
+    let before = client.shard.engine.stats().commands;
     let served = client.all("RPUSH a x").len() - 1;
-    assert!(client.engine.stats().commands - before < 120_000);
+    assert!(client.shard.engine.stats().commands - before < 120_000);
     assert!((100..1200).contains(&served), "{served}");
     for _ in 0..1000 {
-        let Some((.., seq)) = client.engine.due_unblocks(client.time_ms, |_| true).next() else {
+        let Some((.., seq)) =
+            client.shard.engine.due_unblocks(client.shard.time_ms, |_| true).next()
+        else {
             break;
         };
         client.unblock(seq, UnblockReason::Timeout);
     }
-    assert_eq!(client.engine.stats().blocked_commands, 600, "the others are served later");
-}
-
-#[test]
-fn few_waiters_of_a_record_go_through_a_wide_entry() {
-    let mut client = Client::new();
-    client.run(&format!("XADD s 1-1{}", " f v".repeat(500_000)));
-    (0..40).for_each(|_| drop(client.all("XREAD BLOCK 0 STREAMS s $")));
-    assert!((2..30).contains(&client.all("XADD s 2-1 f v").len()));
-    assert!(client.engine.next_unblock_at().is_some(), "the others are left over");
-}
-
-#[test]
-fn few_waiters_of_a_record_look_for_a_long_name_in_many_streams() {
-    let (mut client, group) = (Client::new(), "g".repeat(20_000));
-    client.run(&format!("XGROUP CREATE s {group} $ MKSTREAM"));
-    let (keys, ids) = (" s".repeat(500), " >".repeat(500));
-    let wait = format!("XREADGROUP GROUP {group} c BLOCK 0 STREAMS{keys}{ids}");
-    (0..40).for_each(|_| drop(client.all(&wait)));
-    let mut run_by = |record: &dyn Fn(&mut Client)| {
-        let before = client.engine.stats().commands;
-        record(&mut client);
-        (client.engine.stats().commands - before, client.engine.next_unblock_at().is_some())
-    };
-    let change = |client: &mut Client| drop(client.exec(&[], &["XADD s 1-1 f v", "XDEL s 1-1"]));
-    let (run, is_left_over) = run_by(&change);
-    assert!(run < 15 && is_left_over, "{run}");
-    let look = |client: &mut Client| {
-        let due = client.engine.due_unblocks(client.time_ms, |_| true).next();
-        client.unblock(due.expect("one is left over").2, UnblockReason::Timeout);
-    };
-    assert!((0..40).any(|_| !run_by(&look).1), "each has had its turn");
+    assert_eq!(client.shard.engine.stats().blocked_commands, 600, "the others are served later");
 }
 
 /// With the name copied for each call this is 3 TB of work, and does not end.
@@ -397,8 +289,8 @@ fn names_that_are_waited_for_weigh_in_a_move_and_are_not_copied_when_their_keys_
         client.all(&format!("BLPOP {{a}}{number}{long} 0"));
     }
     let step = holdfast_proto::v1::MoveStep { last: 16_383, ..Default::default() };
-    assert!(client.engine.weigh(&step).unwrap().iter().any(|slot| slot.bytes > 6_000_000));
-    let waiters = &mut client.engine.space.waiters;
+    assert!(client.shard.engine.weigh(&step).unwrap().iter().any(|slot| slot.bytes > 6_000_000));
+    let waiters = &mut client.shard.engine.space.waiters;
     let peak = heap::peak_of(|| {
         (0..1_000).for_each(|it| waiters.key_changed(0, format!("{{a}}{it}{long}").as_bytes()));
     });
@@ -433,7 +325,7 @@ fn a_key_that_goes_ends_the_readers_of_groups_that_are_still_there() {
     }
     assert_eq!(client.all("XADD s 1 f v").len(), 2);
     assert_eq!(client.all("DEL s").len(), 2);
-    assert_eq!(client.engine.stats().blocked_commands, 1);
+    assert_eq!(client.shard.engine.stats().blocked_commands, 1);
 }
 
 #[test]
@@ -444,18 +336,18 @@ fn a_wait_that_is_resumed_has_no_others_run_again() {
         assert_eq!(client.all(wait), blocked(seq));
         suspend(&mut client, seq, seq);
     }
-    let before = client.engine.stats().commands;
+    let before = client.shard.engine.stats().commands;
     for seq in 2..52 {
         assert_eq!(client.send(client.header(RecordOp::Command, seq), &encode(wait)), blocked(seq));
     }
-    assert_eq!(client.engine.stats().commands - before, 50);
+    assert_eq!(client.shard.engine.stats().commands - before, 50);
 }
 
 /// Does what a primary does for waiters whose time has come, until none is left; the answers of each entry.
 fn look_again(client: &mut Client) -> Vec<Vec<Answer>> {
     std::iter::from_fn(|| {
-        client.time_ms += 1;
-        let (.., seq) = client.engine.due_unblocks(client.time_ms, |_| true).next()?;
+        client.shard.time_ms += 1;
+        let (.., seq) = client.shard.engine.due_unblocks(client.shard.time_ms, |_| true).next()?;
         Some(client.unblock(seq, UnblockReason::Timeout))
     })
     .collect()
@@ -471,16 +363,16 @@ fn waiters_beyond_what_an_entry_serves_keep_their_order_and_lose_nothing() {
         client.run(&format!("RPUSH from {}:{number}", "x".repeat(2 << 20)));
     }
     let smallest = crate::ReplyBounds::within(0, 1, true);
-    client.engine.bound_replies(smallest);
+    client.shard.engine.bound_replies(smallest);
     let mut entries = vec![client.all("RENAME from k").split_off(1)];
     client.restart();
-    client.engine.bound_replies(smallest);
+    client.shard.engine.bound_replies(smallest);
     entries.extend(look_again(&mut client));
     for (number, (tag, _, text)) in (1..).zip(entries.concat()) {
         assert!(tag == number && text.ends_with(&format!("x:{number}\r\n")), "{number}");
     }
     assert_eq!(entries.iter().map(Vec::len).collect::<Vec<_>>()[..4], [16, 16, 16, 2]);
-    assert_eq!(client.engine.stats().blocked_commands, 150);
+    assert_eq!(client.shard.engine.stats().blocked_commands, 150);
 }
 
 #[test]
@@ -491,10 +383,10 @@ fn nor_do_readers_of_one_long_entry_whose_time_is_over_meanwhile() {
         client.all(&format!("XREADGROUP GROUP {group} c BLOCK 900 NOACK STREAMS s >"));
         client.all("XREAD BLOCK 900 STREAMS s $");
     }
-    client.engine.bound_replies(crate::ReplyBounds::within(0, 1, true));
+    client.shard.engine.bound_replies(crate::ReplyBounds::within(0, 1, true));
     let mut answers = client.all(&format!("XADD s * f {}", "x".repeat(1 << 20))).split_off(1);
-    client.time_ms += 1000;
-    assert_eq!(client.engine.due_unblocks(client.time_ms, |_| false).count(), 0);
+    client.shard.time_ms += 1000;
+    assert_eq!(client.shard.engine.due_unblocks(client.shard.time_ms, |_| false).count(), 0);
     answers.extend(look_again(&mut client).concat());
     assert_eq!(answers.iter().filter(|(.., text)| text.len() > 1 << 20).count(), 70);
 }
@@ -520,7 +412,7 @@ fn with_waiters_left_over() -> Client {
     for _ in 0..50 {
         client.run(&format!("RPUSH from {}", "x".repeat(2 << 20)));
     }
-    client.engine.bound_replies(crate::ReplyBounds::within(0, 1, true));
+    client.shard.engine.bound_replies(crate::ReplyBounds::within(0, 1, true));
     assert_eq!(client.all("RENAME from k").len(), 1 + 16);
     client
 }
@@ -529,7 +421,7 @@ fn with_waiters_left_over() -> Client {
 fn replies_with_what_was_taken_out_are_kept_beyond_others() {
     let mut client = with_waiters_left_over();
     (17..=30).for_each(|seq| suspend(&mut client, seq, seq));
-    let kept_mib = |client: &Client| client.engine.clients_memory() >> 20;
+    let kept_mib = |client: &Client| client.shard.engine.clients_memory() >> 20;
     assert_eq!(kept_mib(&client), 32);
     client.all("LMOVE k k LEFT RIGHT");
     assert_eq!(kept_mib(&client), 32, "its element is still there");
@@ -541,9 +433,9 @@ fn replies_with_what_was_taken_out_are_kept_beyond_others() {
 fn waiters_of_an_absent_worker_do_not_stay_left_over() {
     let mut client = with_waiters_left_over();
     (17..=30).for_each(|seq| suspend(&mut client, seq, seq));
-    let first = client.engine.due_unblocks(client.time_ms, |_| false).next();
+    let first = client.shard.engine.due_unblocks(client.shard.time_ms, |_| false).next();
     assert_eq!(client.unblock(first.expect("it is due").2, UnblockReason::Timeout), []);
-    assert_eq!(client.engine.next_unblock_at(), None);
+    assert_eq!(client.shard.engine.next_unblock_at(), None);
     assert_eq!(client.run("LLEN k"), ":34\r\n");
 }
 
@@ -556,7 +448,7 @@ fn a_time_out_does_not_wait_behind_any_number_that_are_left_over() {
     }
     client.all(&format!("RPUSH k {} y", "x".repeat(32 << 20)));
     for has_room in [false, true] {
-        let mut due = client.engine.due_unblocks(client.time_ms + 2000, |_| has_room);
+        let mut due = client.shard.engine.due_unblocks(client.shard.time_ms + 2000, |_| has_room);
         assert!(due.any(|(.., seq)| seq == 1));
     }
 }
@@ -565,26 +457,26 @@ fn a_time_out_does_not_wait_behind_any_number_that_are_left_over() {
 fn but_not_all_in_a_checkpoint_nor_when_their_node_has_filled_up() {
     let mut client = with_waiters_left_over();
     (17..=30).for_each(|seq| suspend(&mut client, seq, seq));
-    client.engine.bound_replies(crate::ReplyBounds::within(300 << 20, 1, true));
+    client.shard.engine.bound_replies(crate::ReplyBounds::within(300 << 20, 1, true));
     client.all("LPOP k 34");
     let kept_mib = [300, 120, 80].map(|left_mib| {
-        client.engine.bound_replies(crate::ReplyBounds::within(left_mib << 20, 1, true));
-        client.engine.shed_replies();
-        client.engine.clients_memory() >> 20
+        client.shard.engine.bound_replies(crate::ReplyBounds::within(left_mib << 20, 1, true));
+        client.shard.engine.shed_replies();
+        client.shard.engine.clients_memory() >> 20
     });
     assert_eq!(kept_mib, [100, 100, 30]);
     client.restart();
-    assert_eq!(client.engine.clients_memory() >> 20, 14);
+    assert_eq!(client.shard.engine.clients_memory() >> 20, 14);
 }
 
 #[test]
 fn short_replies_are_kept_further_than_long_ones_but_not_without_end() {
     let mut client = Client::new();
-    client.engine.bound_replies(crate::ReplyBounds::within(0, 8, true));
+    client.shard.engine.bound_replies(crate::ReplyBounds::within(0, 8, true));
     client.run(&format!("RPUSH k {}", "x".repeat(1000)));
     for seq in 2..16_000 {
         let header = RecordHeader { first_unacked: 1, ..client.header(RecordOp::Command, seq) };
         client.send(header, &encode("LMOVE k k LEFT RIGHT"));
     }
-    assert_eq!(client.engine.clients_memory() >> 20, 12);
+    assert_eq!(client.shard.engine.clients_memory() >> 20, 12);
 }

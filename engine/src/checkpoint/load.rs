@@ -331,7 +331,7 @@ impl<R: Read> Loader<R> {
         self.input.is_own = true;
         self.input.clock_ahead_ms = head.clock_ahead_ms;
         self.engine.space.level = level;
-        self.engine.space.growth.taken = head.growth;
+        self.engine.space.growth.written = head.growth;
         self.head = Some(head);
         Ok(())
     }

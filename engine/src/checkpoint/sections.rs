@@ -20,7 +20,7 @@ use std::ops::RangeInclusive;
 const SECTIONS_VERSION: u64 = 1;
 
 /// First section of a checkpoint: version, cluster time, hash seed, number of databases, how far the clock is
-/// ahead of that time, the behaviour level, the limits of encodings, and how much commands may have added.
+/// ahead of that time, the behaviour level, the limits of encodings, and the bytes of all writes.
 pub(crate) const HEAD: &[u8] = b"holdfast-checkpoint";
 /// Counters of WATCH that are not zero: count, then per counter its index and value.
 pub(super) const WATCH: &[u8] = b"holdfast-watch";
@@ -80,7 +80,7 @@ pub(super) fn write_head(engine: &Engine, out: &mut Vec<u8>) {
         length(engine.space.clock_ahead_ms as u64, out);
         length(engine.space.level.into(), out);
         plain_string(&engine.cfg.limits.to_bytes(), out);
-        length(engine.space.growth.taken, out);
+        length(engine.space.growth.written, out);
     });
     section(WATCH, out, |out| {
         let counters = engine.space.versions().iter().enumerate().filter(|(_, value)| **value != 0);

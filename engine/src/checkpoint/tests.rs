@@ -184,7 +184,7 @@ impl World {
         };
         self.time_ms += 1;
         let batch = BatchHeader {
-            level: crate::LOG_FIRST,
+            level: crate::LEVEL,
             count: 1,
             time_ms: self.time_ms,
             seed: 1,
@@ -195,7 +195,7 @@ impl World {
         let get: [&[u8]; 2] = [b"get", key];
         let args = if seq.is_multiple_of(3) { &get[..] } else { &set[..] };
         holdfast_proto::resp::encode::command(&mut body, args.iter().copied());
-        self.engine.apply(&batch, 0, &header, &body, &mut self.out);
+        self.engine.apply(&batch, 0, &header, &body, &mut self.out).unwrap();
         self.out.clear();
     }
 

@@ -324,7 +324,7 @@ fn bitop(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
         len = len.max(ctx.keys.string(key)?.map_or(0, |value| value.len()));
     }
     // The result is copied into its key, whose former value goes only then.
-    crate::growth::Scratch::of_command(&mut ctx.keys).bear_bytes(len.saturating_mul(2))?;
+    crate::scratch::Scratch::of(&mut ctx.keys).bear_bytes(len.saturating_mul(2))?;
     ctx.keys.space().growth.add(len)?;
     let mut joined = Joined::new(operation, len);
     for (nth, key) in sources.iter().enumerate() {

@@ -2,11 +2,11 @@
 
 use super::{Ctx, is_option};
 use crate::error::CommandError;
-use crate::growth::PickScratch;
 use crate::hash;
 use crate::num::parse_i64;
 use crate::random::Rng;
 use crate::reply::{REPLY_BYTES_MAX, Reply};
+use crate::scratch::PickScratch;
 use crate::value::packed::Item;
 use crate::value::pick::Candidates;
 use std::collections::HashSet;
@@ -299,12 +299,11 @@ pub(super) fn are_many_draws(draws: usize, len: usize, is_table: bool) -> bool {
 }
 
 /// Has `count` picks that may repeat replied one by one, each of which tells its length: together they may be far more than the
-/// value. Returns how many there were: fewer if these are too long for a reply already.
-pub(super) fn repeated(count: usize, mut reply_pick: impl FnMut() -> usize) -> usize {
+/// value. It ends early once they are too long for a reply.
+pub(super) fn repeated(count: usize, mut reply_pick: impl FnMut() -> usize) {
     let (mut picks, mut bytes) = (0, 0);
     while picks < count && bytes <= REPLY_BYTES_MAX {
         bytes += reply_pick();
         picks += 1;
     }
-    picks
 }

@@ -1,35 +1,26 @@
 //! DUMP and RESTORE.
 
 use super::{Command, CommandResult, Ctx, is_option};
-use crate::entry::{Deadline, Entry};
+use crate::entry::Deadline;
 use crate::error::CommandError;
-use crate::growth::{self, OUT_OF_MEMORY};
+use crate::growth::OUT_OF_MEMORY;
 use crate::num::int_arg;
-use crate::overdue::Overdue;
+
 use crate::rdb::{self, payload};
-use crate::value::Value;
 use crate::value::list::End;
 use crate::value::packed::IntText;
+use crate::value::{Value, ValueRef};
 use holdfast_proto::events::EventClasses;
 use std::io::{self, Cursor, Read};
-use std::sync::Arc;
 
 pub(super) const COMMANDS: &[Command] =
     &[Command::new("dump", dump), Command::new("restore", restore)];
 
 fn dump(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
-    let content_only = ctx.keys.clock().shows_content_only();
     let ahead_ms = ctx.keys.clock_ahead_ms();
     let for_valkey = ctx.keys.space().for_valkey;
-    let scratch = growth::Scratch::of_write(&mut ctx.keys);
+
     match ctx.keys.get(args[1]) {
-        Some(value) if content_only => {
-            scratch.bear_bytes(2 * growth::of_copy(value, ctx.limits))?;
-            let len = value.aggregate_len().unwrap_or(1);
-            let entry = Entry::new(&[], value.made_anew(ctx.limits), None);
-            ctx.reply.bulk(&payload::write(entry.value(), ahead_ms, for_valkey));
-            ctx.keys.charge(len);
-        }
         Some(value) => {
             match payload::write_within(value, ahead_ms, for_valkey, ctx.reply.held_max()) {
                 Ok(payload) => ctx.reply.bulk(&payload),
@@ -56,7 +47,7 @@ fn restore(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     }
     let ttl = u64::try_from(int_arg(ttl)?).map_err(|_| NEGATIVE_TTL)?;
     let (value, counted) = match options.join {
-        // It was counted with its command.
+        // Its request was found to fit.
         false => (unpack(ctx, payload)?, payload.len()),
         true => join(ctx, key, payload)?,
     };
@@ -72,10 +63,7 @@ fn restore(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
         // Only REPLACE gets here with an old key: it is gone, and so is the new one already.
         ctx.keys.delete(key);
     } else {
-        if ctx.keys.space().growth.counts_copies() {
-            let bytes = growth::of_copy((&value).into(), ctx.limits);
-            ctx.keys.space().growth.add(bytes.saturating_sub(counted))?;
-        }
+        ctx.keys.space().growth.add(ValueRef::from(&value).memory().saturating_sub(counted))?;
         ctx.keys.replace(key, value, expire_at);
         ctx.keys.notify(EventClasses::GENERIC, "restore", key);
         ctx.keys.restore_access(key, options.idle_s, options.frequency);
@@ -86,8 +74,7 @@ fn restore(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
 
 fn unpack(ctx: &mut Ctx<'_>, payload: &[u8]) -> Result<Value, CommandError> {
     let ahead_ms = ctx.keys.clock_ahead_ms();
-    let (room, overdue) = (unpack_room(ctx).saturating_add(payload.len()), overdue(ctx));
-    let _unpacking = overdue.as_ref().map(|overdue| overdue.begin_unpacking(payload.len()));
+    let room = unpack_room(ctx).saturating_add(payload.len());
     payload::read_within(payload, ahead_ms, ctx.limits, room).map_err(payload_error)
 }
 
@@ -95,10 +82,8 @@ fn unpack(ctx: &mut Ctx<'_>, payload: &[u8]) -> Result<Value, CommandError> {
 /// may have no room for the value twice.
 fn join(ctx: &mut Ctx<'_>, key: &[u8], last: &[u8]) -> Result<(Value, usize), CommandError> {
     let counted = visit_pieces(ctx, key, |_| {})?;
-    ctx.keys.charge(counted);
     let ahead_ms = ctx.keys.clock_ahead_ms();
-    let (room, overdue) = (unpack_room(ctx).saturating_add(counted + last.len()), overdue(ctx));
-    let _unpacking = overdue.as_ref().map(|overdue| overdue.begin_unpacking(counted + last.len()));
+    let room = unpack_room(ctx).saturating_add(counted + last.len());
     let mut check = payload::Check::new(counted + last.len());
     visit_pieces(ctx, key, |piece| check.add(piece))?;
     check.add(last);
@@ -110,6 +95,9 @@ fn join(ctx: &mut Ctx<'_>, key: &[u8], last: &[u8]) -> Result<(Value, usize), Co
         } else {
             Box::new(std::iter::empty())
         };
+    // The watchdog knows only the length of the request, and not that of the list.
+    let busy = ctx.keys.space().scripting.busy.clone();
+    let pieces = pieces.inspect(|_| busy.iter().for_each(|busy| busy.note_progress()));
     let payload = Pieces { rest: pieces, present: Cursor::default() }.chain(last);
     let value = body.read(payload, ahead_ms, ctx.limits, room).map_err(payload_error)?;
     Ok((value, counted))
@@ -120,11 +108,6 @@ fn unpack_room(ctx: &mut Ctx<'_>) -> usize {
     /// What a packed value may take in a file beyond what it counts.
     const PACKING_BYTES: usize = 1 << 20;
     ctx.keys.space().growth.room().saturating_add(PACKING_BYTES)
-}
-
-/// Who gives a payload its time. A transaction or script could earn that faster than it spends it.
-fn overdue(ctx: &mut Ctx<'_>) -> Option<Arc<Overdue>> {
-    ctx.keys.space().overdue.clone().filter(|_| !ctx.in_exec)
 }
 
 /// Shows the elements of a list, and returns their bytes.

@@ -6,8 +6,8 @@ use super::zset_range::store;
 use super::{Command, CommandResult, Ctx, is_option};
 use crate::error::CommandError;
 use crate::geo::{Point, Shape, as_i64};
-use crate::growth::Scratch;
 use crate::num::{float_arg, int_arg, parse_f64};
+use crate::scratch::Scratch;
 use crate::value::zset::{ZSet, compare};
 use holdfast_proto::text;
 use std::cmp::Ordering;
@@ -386,7 +386,7 @@ impl Search<'_> {
         shape: Shape,
     ) -> Result<Vec<Found>, CommandError> {
         let mut found = Vec::new();
-        let mut scratch = Scratch::of_command(&mut ctx.keys);
+        let mut scratch = Scratch::of(&mut ctx.keys);
         let enough = if self.any { self.count } else { usize::MAX };
         // Looked up a second time, but counted once.
         let Some(crate::value::ValueRef::ZSet(zset)) = ctx.keys.peek(key) else {

@@ -1,16 +1,15 @@
 //! The hash commands.
 
 use super::collection::{Picks, are_many_draws, picks_args, repeated, scan_buckets};
-use super::scan::{ScanOptions, Search, cursor_arg};
+use super::scan::{ScanOptions, cursor_arg};
 use super::{Command, CommandResult, Ctx};
 use crate::error::CommandError;
-use crate::growth::{PickScratch, Scratch};
 use crate::keyspace::LiveHash;
 use crate::num::{LongDouble, add_long_double, int_arg, parse_i64};
-use crate::overhead::Before;
 use crate::random::Rng;
 use crate::reply::Reply;
-use crate::value::ValueRef;
+use crate::scratch::{PickScratch, Scratch};
+
 use crate::value::hash::Hash;
 use crate::value::packed::Item;
 use crate::value::pick::Candidates;
@@ -49,31 +48,14 @@ fn hmset(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     Ok(())
 }
 
-/// Has `add` put these fields and values into a hash, which is created if need be.
-pub(super) fn add_to<T>(
-    ctx: &mut Ctx<'_>,
-    key: &[u8],
-    texts: &[&[u8]],
-    add: impl FnOnce(&mut Hash) -> T,
-) -> Result<T, CommandError> {
-    let hash = ctx.keys.hash_or_new(key)?;
-    let before = Before::of(ValueRef::Hash(hash), texts.iter().copied(), ctx.limits);
-    let result = add(hash);
-    let overhead = before.grown_to(hash.len());
-    ctx.keys.owe(overhead);
-    Ok(result)
-}
-
 /// Sets all pairs; returns how many fields are new.
 fn set_pairs(ctx: &mut Ctx<'_>, args: &[&[u8]], name: &str) -> Result<usize, CommandError> {
     let (pairs, odd) = args[2..].as_chunks::<2>();
     if !odd.is_empty() {
         return Err(CommandError::Arity(name.to_owned()));
     }
-    let limits = ctx.limits;
-    let added = add_to(ctx, args[1], &args[2..], |hash| {
-        pairs.iter().filter(|[field, value]| hash.set(field, value, limits)).count()
-    })?;
+    let hash = ctx.keys.hash_or_new(args[1])?;
+    let added = pairs.iter().filter(|[field, value]| hash.set(field, value, ctx.limits)).count();
     ctx.keys.changed_by(args[1], EventClasses::HASH, "hset");
     Ok(added)
 }
@@ -82,8 +64,7 @@ fn hsetnx(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let exists =
         hash_without_due(ctx, args[1], args[2])?.is_some_and(|hash| hash.contains(args[2]));
     if !exists {
-        let limits = ctx.limits;
-        add_to(ctx, args[1], &args[2..], |hash| hash.set(args[2], args[3], limits))?;
+        ctx.keys.hash_or_new(args[1])?.set(args[2], args[3], ctx.limits);
         ctx.keys.changed_by(args[1], EventClasses::HASH, "hset");
     }
     ctx.reply.flag(!exists);
@@ -105,15 +86,14 @@ fn hash_without_due<'a>(
 
 /// Sets a field that is not due; it keeps its deadline.
 fn update(ctx: &mut Ctx<'_>, key: &[u8], field: &[u8], value: &[u8]) -> CommandResult {
-    let limits = ctx.limits;
-    add_to(ctx, key, &[field, value], |hash| {
-        let deadline =
-            if hash.is_dated() { hash.get_dated(field).and_then(|(_, at)| at) } else { None };
-        hash.set(field, value, limits);
-        if deadline.is_some() {
-            hash.set_deadline(field, deadline);
-        }
-    })
+    let hash = ctx.keys.hash_or_new(key)?;
+    let deadline =
+        if hash.is_dated() { hash.get_dated(field).and_then(|(_, at)| at) } else { None };
+    hash.set(field, value, ctx.limits);
+    if deadline.is_some() {
+        hash.set_deadline(field, deadline);
+    }
+    Ok(())
 }
 
 fn hdel(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
@@ -211,14 +191,9 @@ enum Parts {
 }
 
 fn all(ctx: &mut Ctx<'_>, args: &[&[u8]], parts: Parts) -> CommandResult {
-    let by_content = ctx.keys.clock().shows_content_only();
-    let scratch = if by_content { Scratch::of_command(&mut ctx.keys) } else { Scratch::ANY };
     let hash = ctx.keys.live_hash(args[1])?;
     let len = hash.len();
-    // Fields that are due are gone through until the primary has them deleted, and none is while a script runs.
-    let visited = hash.stored_len();
-    // The list that puts them in order.
-    scratch.bear_bytes(visited * 48)?;
+
     match parts {
         Parts::Both => ctx.reply.map(len),
         Parts::Fields | Parts::Values => ctx.reply.array(len),
@@ -231,28 +206,26 @@ fn all(ctx: &mut Ctx<'_>, args: &[&[u8]], parts: Parts) -> CommandResult {
             ctx.reply.item(value);
         }
     }
-    ctx.keys.charge(visited);
     Ok(())
 }
 
 fn hscan(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let cursor = cursor_arg(args[2])?;
-    let search = Search::new(&mut ctx.keys);
-    let by_content = ctx.keys.clock().shows_content_only();
-    let count_max = Scratch::of_command(&mut ctx.keys).elements_max();
+
+    let count_max = Scratch::of(&mut ctx.keys).elements_max();
     let live = ctx.keys.live_hash(args[1])?;
     let Some(hash) = live.stored() else {
         ctx.scan_header(0, 0);
         return Ok(());
     };
-    let options = ScanOptions::parse(&args[3..], search)?;
+    let options = ScanOptions::parse(&args[3..])?;
     if options.type_name.is_some() || options.no_scores {
         return Err(CommandError::Syntax);
     }
     let mut found = Vec::new();
     let mut visited = 0;
     let cursor = scan_buckets(cursor, options.count.min(count_max), |cursor| {
-        let next = hash.scan(cursor, by_content, |field, value, deadline| {
+        let next = hash.scan(cursor, |field, value, deadline| {
             visited += 1;
             if live.has(deadline) && options.matches(field.bytes(&mut itoa::Buffer::new())) {
                 found.push((field, value));
@@ -269,8 +242,7 @@ fn hscan(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
             ctx.reply.item(value);
         }
     }
-    ctx.keys.charge(visited);
-    options.search.end(&mut ctx.keys)
+    options.end()
 }
 
 // ---- random fields -------------------------------------------------------------------------------
@@ -284,13 +256,12 @@ fn hrandfield(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let scratch = PickScratch::of(&mut ctx.keys);
     let hash = ctx.keys.live_hash(args[1])?;
     let len = hash.len();
-    let due = hash.stored_len() - len;
+
     let Some((picks, with_values)) = picks else {
         match len {
             0 => ctx.reply.null(),
             _ => ctx.reply.bulk(&Draw::new(hash, len, 1).one(&mut ctx.rng)),
         }
-        ctx.keys.charge(due);
         return Ok(());
     };
     scratch.bear(picks.count(), len, hash.names())?;
@@ -305,7 +276,7 @@ fn hrandfield(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
             reply.item_or_null(hash.get(field));
         }
     };
-    let picked = match picks {
+    match picks {
         Picks::Repeated(count) if len > 0 => {
             let draw = Draw::new(hash, len, count);
             ctx.reply.array(count * width);
@@ -313,16 +284,14 @@ fn hrandfield(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
                 let field = draw.one(&mut ctx.rng);
                 write(&mut ctx.reply, &field);
                 field.len()
-            })
+            });
         }
         Picks::Distinct(count) | Picks::Repeated(count) => {
             let fields = distinct_fields(hash, len, count, &mut ctx.rng, scratch)?;
             ctx.reply.array(fields.len() * width);
             fields.iter().for_each(|field| write(&mut ctx.reply, field));
-            fields.len()
         }
-    };
-    ctx.keys.charge(picked + due);
+    }
     Ok(())
 }
 

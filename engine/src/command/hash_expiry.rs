@@ -2,37 +2,27 @@
 //!
 //! Where versions of Redis have different errors, these are those of 8.
 
-use super::hash::add_to;
 use super::{Command, CommandResult, Ctx, is_option};
 use crate::error::CommandError;
 use crate::growth;
 use crate::keyspace::Keys;
 use crate::num::{int_arg, parse_i64};
-use crate::overhead;
 use crate::value::hash::Hash;
 use holdfast_proto::events::EventClasses;
 use holdfast_proto::text;
 
 pub(super) const COMMANDS: &[Command] = &[
-    Command::new("hexpire", |ctx, args| {
-        dating(ctx, args[1], |ctx| hexpire(ctx, args, Unit::SECONDS))
-    }),
-    Command::new("hexpireat", |ctx, args| {
-        dating(ctx, args[1], |ctx| hexpire(ctx, args, Unit::UNIX_SECONDS))
-    }),
+    Command::new("hexpire", |ctx, args| hexpire(ctx, args, Unit::SECONDS)),
+    Command::new("hexpireat", |ctx, args| hexpire(ctx, args, Unit::UNIX_SECONDS)),
     Command::new("hexpiretime", |ctx, args| httl(ctx, args, Unit::UNIX_SECONDS)),
     Command::new("hgetdel", hgetdel),
-    Command::new("hgetex", |ctx, args| dating(ctx, args[1], |ctx| hgetex(ctx, args))),
+    Command::new("hgetex", hgetex),
     Command::new("hpersist", hpersist),
-    Command::new("hpexpire", |ctx, args| {
-        dating(ctx, args[1], |ctx| hexpire(ctx, args, Unit::MILLIS))
-    }),
-    Command::new("hpexpireat", |ctx, args| {
-        dating(ctx, args[1], |ctx| hexpire(ctx, args, Unit::UNIX_MILLIS))
-    }),
+    Command::new("hpexpire", |ctx, args| hexpire(ctx, args, Unit::MILLIS)),
+    Command::new("hpexpireat", |ctx, args| hexpire(ctx, args, Unit::UNIX_MILLIS)),
     Command::new("hpexpiretime", |ctx, args| httl(ctx, args, Unit::UNIX_MILLIS)),
     Command::new("hpttl", |ctx, args| httl(ctx, args, Unit::MILLIS)),
-    Command::new("hsetex", |ctx, args| dating(ctx, args[1], |ctx| hsetex(ctx, args))),
+    Command::new("hsetex", hsetex),
     Command::new("httl", |ctx, args| httl(ctx, args, Unit::SECONDS)),
 ];
 
@@ -290,21 +280,6 @@ fn hexpire_args<'a, 'b>(
 
 // ---- deadlines -----------------------------------------------------------------------------------
 
-/// Runs a command that may give a hash its first deadline.
-fn dating(
-    ctx: &mut Ctx<'_>,
-    key: &[u8],
-    command: impl FnOnce(&mut Ctx<'_>) -> CommandResult,
-) -> CommandResult {
-    let before = overhead::of_deadlines(&mut ctx.keys, key);
-    let result = command(ctx);
-    if before == 0 {
-        let overhead = overhead::of_deadlines(&mut ctx.keys, key);
-        ctx.keys.owe(overhead);
-    }
-    result
-}
-
 fn hexpire(ctx: &mut Ctx<'_>, args: &[&[u8]], unit: Unit) -> CommandResult {
     let key = args[1];
     ctx.keys.hash_mut(key)?;
@@ -477,9 +452,8 @@ fn hsetex(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
             hash.set_deadline(field, deadline);
         }
     };
-    add_to(ctx, key, options.fields, |hash| {
-        pairs.iter().for_each(|[field, value]| set(hash, field, value));
-    })?;
+    let hash = ctx.keys.hash_or_new(key)?;
+    pairs.iter().for_each(|[field, value]| set(hash, field, value));
     ctx.keys.notify(EventClasses::HASH, "hset", key);
     match options.expiry {
         Expiry::At(at) => {

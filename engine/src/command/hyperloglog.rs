@@ -7,7 +7,6 @@
 use super::{Command, CommandResult, Ctx, is_option};
 use crate::error::CommandError;
 use crate::hyperloglog::{self as hll, Corrupted, Union};
-use crate::overhead;
 use holdfast_proto::events::EventClasses;
 
 pub(super) const COMMANDS: &[Command] = &[
@@ -38,7 +37,7 @@ fn pfadd(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     if created {
         *value = hll::empty();
     }
-    let (mut changed, len) = (created, value.len());
+    let mut changed = created;
     let mut result = Ok(());
     let mut adder = hll::Adder::new(args.len() - 2, ctx.limits.hll_sparse_max_bytes);
     for element in &args[2..] {
@@ -53,8 +52,6 @@ fn pfadd(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     }
     if changed {
         hll::invalidate(value);
-        let grown = value.len().saturating_sub(len);
-        ctx.keys.owe(grown);
         match result {
             Ok(()) => ctx.keys.changed_by(key, EventClasses::STRING, "pfadd"),
             // Redis tells nobody of what was added before the error. There is no event here either,
@@ -131,15 +128,12 @@ fn pfmerge(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     if created {
         *value = hll::empty();
     }
-    let len = value.len();
     // The union includes this value, so it is not corrupted.
     if any_dense {
         hll::to_dense(value)?;
     }
     hll::raise_to(value, &union, ctx.limits.hll_sparse_max_bytes)?;
     hll::invalidate(value);
-    let grown = value.len().saturating_sub(len);
-    ctx.keys.owe(grown);
     ctx.keys.changed_by(key, EventClasses::STRING, "pfadd");
     ctx.reply.ok();
     Ok(())
@@ -156,7 +150,6 @@ fn pfdebug(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
         hll::to_dense(value)?;
         let registers = hll::dense_registers(value);
         if was_sparse {
-            ctx.keys.owe(overhead::DENSE);
             ctx.keys.modified(key);
         }
         ctx.reply.array(registers.len());
@@ -172,7 +165,6 @@ fn pfdebug(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     } else if is_option(sub, "TODENSE") {
         hll::to_dense(value)?;
         if was_sparse {
-            ctx.keys.owe(overhead::DENSE);
             ctx.keys.modified(key);
         }
         ctx.reply.flag(was_sparse);

@@ -130,11 +130,8 @@ fn copy(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
 /// It is counted before it is made: a node may not bear its largest value twice, even for a moment.
 fn copy_if_it_fits(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<Value, CommandError> {
     const SEEN: &str = "it was just seen";
-    if ctx.keys.space().growth.counts_copies() {
-        let value = ctx.keys.peek_live(key).expect(SEEN).value();
-        let bytes = growth::of_copy(value, ctx.limits);
-        ctx.keys.space().growth.add(bytes)?;
-    }
+    let bytes = ctx.keys.peek_live(key).expect(SEEN).value().memory();
+    ctx.keys.space().growth.add(bytes)?;
     Ok(ctx.keys.copy_of(key, ctx.limits).expect(SEEN))
 }
 

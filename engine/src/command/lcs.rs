@@ -3,8 +3,8 @@
 use super::string::STRING_LEN_MAX;
 use super::{Command, CommandResult, Ctx, is_option};
 use crate::error::CommandError;
-use crate::growth::Scratch;
 use crate::num::int_arg;
+use crate::scratch::Scratch;
 use crate::value::{StrRef, ValueRef};
 use std::ops::Range;
 
@@ -43,9 +43,7 @@ fn lcs(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let [a, b] = if a.min(b) == 0 {
         Default::default()
     } else {
-        if !ctx.keys.clock().apply {
-            Scratch::of_command(&mut ctx.keys).bear_bytes(a + 3 * b + a * b / 8)?;
-        }
+        Scratch::of(&mut ctx.keys).bear_bytes(a + 3 * b + a * b / 8)?;
         [copy(ctx, args[1]), copy(ctx, args[2])]
     };
     let lengths = Lengths::new(&a, &b);

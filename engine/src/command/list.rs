@@ -425,7 +425,7 @@ impl MoveMany<'_> {
             return Ok(false);
         }
         ctx.keys.list_mut(self.target)?;
-        let scratch = crate::growth::Scratch::of_write(&mut ctx.keys);
+        let scratch = crate::scratch::Scratch::of(&mut ctx.keys);
         let list = ctx.keys.list_mut(self.source)?.ok_or(CommandError::NoSuchKey)?;
         let count = self.how.count.min(available);
         let start = if self.from == End::Front { 0 } else { available - count };

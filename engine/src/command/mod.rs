@@ -51,12 +51,12 @@
 use crate::blocking::{BlockKind, BlockRequest};
 use crate::config::EngineLimits;
 use crate::error::CommandError;
-use crate::growth::OUT_OF_MEMORY;
+use crate::growth::{IN_ORDER, OUT_OF_MEMORY};
 use crate::keyspace::Keys;
 use crate::num;
-use crate::overhead::Estimate;
+
 use crate::random::Rng;
-use crate::reply::{REPLY_BYTES_MAX, Reply, TOO_LONG};
+use crate::reply::{Reply, TOO_LONG};
 use crate::script::Scripting;
 use crate::value::PACKED_MAX;
 use holdfast_proto::command::{self as table, CommandSpec, flag};
@@ -66,7 +66,7 @@ mod bitfield;
 mod bitmap;
 mod collection;
 mod compare;
-pub(crate) mod cost;
+
 mod database;
 mod dump;
 mod expiry;
@@ -171,14 +171,10 @@ pub(crate) struct Registered {
     pub(crate) spec: &'static CommandSpec,
     /// Never changes data; may run on the read path.
     readonly: bool,
-    /// See [`cost::combines`].
-    combines: bool,
-    /// See [`cost::looks_up_elements`].
+    /// It looks for elements in the value of its first key, which may be packed.
     looks_up_elements: bool,
-    /// See [`cost::Repeats::counts`].
-    pub(crate) stores_combined: bool,
-    /// See [`replies_alike`].
-    pub(crate) replies_alike: bool,
+    /// It may change other databases than its own.
+    pub(crate) spans_databases: bool,
     /// It runs or manages scripts or functions.
     pub(crate) is_scripting: bool,
     /// As a read it observes nothing but the keys that it looks up.
@@ -205,36 +201,20 @@ impl Registered {
         self.readonly || !self.spec.subcommands.is_empty() && self.is_readonly_sub(args)
     }
 
-    /// Whether this call only reads, and may take as long as a value is large. Scripts have a budget instead.
-    #[inline]
-    pub(crate) fn is_slow_read(&self, args: &[&[u8]]) -> bool {
-        self.is_readonly(args)
-            && (!self.spec.flags.has(flag::FAST) || self.spec.name == "digest")
-            && !matches!(self.spec.name, "eval_ro" | "evalsha_ro" | "fcall_ro")
-    }
-
     fn is_readonly_sub(&self, args: &[&[u8]]) -> bool {
         let sub = args.get(1).and_then(|name| table::lookup_sub(self.spec, name));
         sub.is_none_or(|sub| !sub.is_logged())
     }
 
-    /// Its [`overhead`](crate::overhead) may be more than can be overdrawn; or its transaction, which has got past its own
-    /// estimate, has used that up.
+    /// Whether the arguments alone need more memory than there is. Those of a request were looked at as a whole, but many short
+    /// ones take several times their length.
     #[inline]
     fn takes_too_much(&self, ctx: &mut Ctx<'_>, args: &[&[u8]]) -> bool {
-        if self.readonly || !ctx.in_exec && args.len() <= PACKED_MAX || !ctx.keys.clock().apply {
+        if !ctx.in_exec && args.len() <= PACKED_MAX || !self.spec.flags.has(flag::DENYOOM) {
             return false;
         }
-        let room = ctx.keys.space().growth.room_for_overhead();
-        if Estimate::at_worst(args.len()) <= room {
-            return false;
-        }
-        if room == 0 && self.spec.flags.has(flag::DENYOOM) {
-            return true;
-        }
-        let mut estimate = Estimate::default();
-        estimate.add(&mut ctx.keys, self.spec, args, ctx.limits);
-        estimate.bytes > room
+        let bytes: usize = args.iter().map(|arg| arg.len() + IN_ORDER).sum();
+        bytes > ctx.keys.space().growth.tolerance()
     }
 
     /// Runs the command; its reply, be it an error, is written.
@@ -248,10 +228,6 @@ impl Registered {
     pub(crate) fn refusal(&self, ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Option<CommandError> {
         if !self.spec.arity_fits(args.len()) {
             Some(CommandError::Arity(self.spec.name.to_owned()))
-        } else if self.combines && cost::repeats_too_much(&mut ctx.keys, self.spec, args) {
-            Some(CommandError::Text("ERR the same large key is named too often"))
-        } else if cost::names_too_many_ids(&mut ctx.keys, self.spec, args) {
-            Some(CommandError::Text("ERR too many IDs for a stream with so few entries"))
         } else {
             self.takes_too_much(ctx, args).then_some(CommandError::Text(OUT_OF_MEMORY))
         }
@@ -260,14 +236,10 @@ impl Registered {
     /// For a command without a [refusal](Self::refusal). To be [finished](Self::finish).
     #[inline]
     pub(crate) fn perform(&self, ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
-        // What was inserted outside of commands is not this one's.
-        ctx.keys.space().growth.owed = 0;
         if self.looks_up_elements {
             ctx.keys.expect_lookups(args[1], args.len() - 1);
         }
-        let result = (self.run)(ctx, args);
-        ctx.keys.space().growth.settle();
-        result
+        (self.run)(ctx, args)
     }
 
     /// Makes an error the reply.
@@ -285,35 +257,19 @@ impl Registered {
                 error => ctx.reply.error(&error.to_string()),
             }
         } else if ctx.reply.is_too_long() {
-            // A script must not try it again and again.
-            ctx.keys.charge(REPLY_BYTES_MAX);
             ctx.reply.reset();
             ctx.reply.error(TOO_LONG);
         }
     }
 }
 
-/// Whether a command's reply is as long on all replicas. Those of other reads may follow how a replica stores a value.
-fn replies_alike(spec: &CommandSpec) -> bool {
-    const OF_CONTENT: &[&str] = &[
-        "getrange",
-        "substr",
-        "lindex",
-        "lrange",
-        "hgetall",
-        "hkeys",
-        "hvals",
-        "smembers",
-        "zrange",
-        "zrevrange",
-        "xrange",
-        "xrevrange",
-        "xread",
-        "eval",
-        "evalsha",
-        "fcall",
-    ];
-    spec.flags.has(flag::FAST) || spec.is_write() || OF_CONTENT.contains(&spec.name)
+fn looks_up_elements(spec: &CommandSpec) -> bool {
+    use table::Group::{Geo, Hash, Set, SortedSet};
+    matches!(spec.group, Hash | Set | SortedSet | Geo)
+        && spec.first_key == 1
+        && spec.last_key == 1
+        && !spec.flags.has(flag::MOVABLEKEYS)
+        && !matches!(spec.name, "hlen" | "scard" | "zcard")
 }
 
 /// Finds a command by its name in any case, if it exists at this behaviour level.
@@ -391,10 +347,8 @@ impl Registry {
             table::lookup(command.name.as_bytes()).expect("every family's command has a spec");
         let is_scripting = spec.group == table::Group::Scripting;
         let command = Registered {
-            combines: cost::combines(spec),
-            looks_up_elements: cost::looks_up_elements(spec),
-            stores_combined: cost::Repeats::counts(spec),
-            replies_alike: replies_alike(spec),
+            looks_up_elements: looks_up_elements(spec),
+            spans_databases: matches!(spec.name, "copy" | "flushall" | "move" | "swapdb"),
             is_scripting,
             reads_by_keys: !is_scripting && !spec.key_specs.is_empty(),
             run: command.run,

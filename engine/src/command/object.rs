@@ -1,11 +1,9 @@
 //! OBJECT, MEMORY and DEBUG OBJECT: what is known about a key's storage.
 
 use super::{Command, CommandResult, Ctx, is_option};
-use crate::config::EngineLimits;
-use crate::entry::Entry;
+
 use crate::error::CommandError;
-use crate::evict::Access;
-use crate::growth::{beside_entries, content_len, of_copy};
+
 use crate::num::int_arg;
 use crate::rdb::{DUMP_FOOTER_LEN, payload};
 use crate::value::ValueRef;
@@ -27,34 +25,12 @@ fn object(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     }
     let now_s = (ctx.keys.now_ms() / 1000) as u32;
     let config = ctx.keys.space().eviction;
-    let content_only = ctx.keys.clock().shows_content_only();
+
     let Some(entry) = ctx.keys.peek_entry(args[2]) else {
         ctx.reply.null();
         return Ok(());
     };
-    if content_only && (is_option(sub, "ENCODING") || is_option(sub, "REFCOUNT")) {
-        let len = entry.value().aggregate_len().unwrap_or(1);
-        let (encoding, refcount) = if is_long(entry.value()) {
-            (encoding_of_long(entry.value()), 1)
-        } else {
-            let anew = made_anew(args[2], entry, ctx.limits);
-            (anew.encoding(), refcount(anew.value()))
-        };
-        if is_option(sub, "ENCODING") {
-            ctx.reply.bulk(encoding.as_bytes());
-        } else {
-            ctx.reply.int(refcount);
-        }
-        ctx.keys.charge(len);
-        return Ok(());
-    }
-    if content_only {
-        // What this replica knows of a key's use, and its settings, are its own affair: the key counts
-        // as just made, under any policy.
-        let is_idle_time = is_option(sub, "IDLETIME");
-        ctx.reply.int(if is_idle_time { 0 } else { i64::from(Access::NEW.frequency(0, &config)) });
-        return Ok(());
-    }
+
     if is_option(sub, "ENCODING") {
         ctx.reply.bulk(entry.encoding().as_bytes());
     } else if is_option(sub, "REFCOUNT") {
@@ -78,28 +54,6 @@ fn object(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
         ));
     }
     Ok(())
-}
-
-/// An equal entry that shows its content only.
-fn made_anew(key: &[u8], entry: &Entry, limits: &EngineLimits) -> Entry {
-    Entry::new(key, entry.value().made_anew(limits), entry.expire_at())
-}
-
-/// Too long to be made anew for a look at it: a node may not bear it twice.
-fn is_long(value: ValueRef<'_>) -> bool {
-    const BYTES_MAX: usize = 16 << 20;
-    let beside = if let ValueRef::Stream(stream) = value { beside_entries(stream) } else { 0 };
-    content_len(value) + beside > BYTES_MAX
-}
-
-fn encoding_of_long(value: ValueRef<'_>) -> &'static str {
-    match value {
-        ValueRef::Int(_) | ValueRef::Str(_) => "raw",
-        ValueRef::List(_) => "quicklist",
-        ValueRef::Set(_) | ValueRef::Hash(_) => "hashtable",
-        ValueRef::ZSet(_) => "skiplist",
-        ValueRef::Stream(_) => "stream",
-    }
 }
 
 /// DEBUG OBJECT; all other subcommands are the proxy's.
@@ -149,22 +103,10 @@ fn memory(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
             return Err(CommandError::Syntax);
         }
     }
-    let content_only = ctx.keys.clock().shows_content_only();
-    // The table's share: a bucket of 64 bytes for about five entries.
-    let usage = |entry: &Entry| entry.own_memory() + entry.accounted() + 64 / 5;
+
     match ctx.keys.peek_entry(args[2]) {
-        Some(entry) if content_only && is_long(entry.value()) => {
-            let len = entry.value().aggregate_len().unwrap_or(1);
-            ctx.reply.count(args[2].len() + of_copy(entry.value(), ctx.limits));
-            ctx.keys.charge(len);
-        }
-        Some(entry) if content_only => {
-            let len = entry.value().aggregate_len().unwrap_or(1);
-            let entry = made_anew(args[2], entry, ctx.limits);
-            ctx.reply.count(usage(&entry));
-            ctx.keys.charge(len);
-        }
-        Some(entry) => ctx.reply.count(usage(entry)),
+        // The table's share: a bucket of 64 bytes for about five entries.
+        Some(entry) => ctx.reply.count(entry.own_memory() + entry.accounted() + 64 / 5),
         None => ctx.reply.null(),
     }
     Ok(())

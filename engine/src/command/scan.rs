@@ -3,14 +3,13 @@
 use super::{Command, CommandResult, Ctx, is_option};
 use crate::entry::{Deadline, Entry};
 use crate::error::CommandError;
-use crate::growth::Scratch;
 use crate::keyspace::Keys;
 use crate::num::int_arg;
+use crate::scratch::Scratch;
 use crate::table::Keyed;
 use crate::value::packed::Item;
 use holdfast_proto::glob;
 use holdfast_proto::slot::SLOT_COUNT;
-use std::cell::Cell;
 
 pub(super) const COMMANDS: &[Command] =
     &[Command::new("keys", keys), Command::new("randomkey", randomkey), Command::new("scan", scan)];
@@ -19,7 +18,7 @@ pub(super) const COMMANDS: &[Command] =
 #[derive(Debug)]
 pub(crate) struct ScanOptions<'a> {
     pattern: Option<&'a [u8]>,
-    pub(crate) search: Search,
+    search: glob::Search,
     /// How many elements are wanted per call, at least 1.
     pub(crate) count: usize,
     pub(crate) type_name: Option<&'a [u8]>,
@@ -29,10 +28,10 @@ pub(crate) struct ScanOptions<'a> {
 
 impl<'a> ScanOptions<'a> {
     /// The arguments after the cursor. A `*` pattern is no pattern.
-    pub(crate) fn parse(args: &[&'a [u8]], search: Search) -> Result<Self, CommandError> {
+    pub(crate) fn parse(args: &[&'a [u8]]) -> Result<Self, CommandError> {
         let mut options = Self {
             pattern: None,
-            search,
+            search: glob::Search::of_data(),
             count: 10,
             type_name: None,
             no_values: false,
@@ -67,52 +66,18 @@ impl<'a> ScanOptions<'a> {
     }
 
     pub(crate) fn matches(&self, text: &[u8]) -> bool {
-        self.search.meet(text);
         self.pattern.is_none_or(|pattern| self.search.matches(pattern, text))
     }
+
+    /// The command's result.
+    pub(crate) fn end(&self) -> CommandResult {
+        end_search(&self.search)
+    }
 }
 
-/// What one command matches. It has a bound, or it would be taken for one that never ends, which costs a process.
-/// The commands of a transaction share theirs. Scripts in it do not: what a scan meets outside of them depends on the replica.
-#[derive(Debug)]
-pub(crate) struct Search {
-    glob: glob::Search,
-    /// Bytes of the names that the command has met.
-    met: Cell<usize>,
-}
-
-impl Search {
-    pub(crate) fn new(keys: &mut Keys<'_>) -> Self {
-        let glob = if !keys.clock().script {
-            glob::Search::of_data().after(keys.space().searched)
-        } else {
-            glob::Search::of_data()
-        };
-        Self { glob, met: Cell::new(0) }
-    }
-
-    pub(crate) fn matches(&self, pattern: &[u8], text: &[u8]) -> bool {
-        self.glob.matches(pattern, text)
-    }
-
-    fn meet(&self, name: &[u8]) {
-        self.met.set(self.met.get() + name.len());
-    }
-
-    /// The command's result. A script pays for the search: it could go on with the next.
-    pub(crate) fn end(self, keys: &mut Keys<'_>) -> CommandResult {
-        /// They take as long as to put an element in order.
-        const STEPS_PER_ELEMENT: usize = 64;
-        let clock = keys.clock();
-        let steps = self.glob.extra_steps();
-        if clock.script {
-            keys.space().charged += steps / STEPS_PER_ELEMENT;
-            keys.charge_bytes(self.met.get());
-        } else {
-            keys.space().searched += steps;
-        }
-        if self.glob.is_given_up() { Err(CommandError::Text(glob::TOO_SLOW)) } else { Ok(()) }
-    }
+/// Matching has a bound, or a command would be taken for one that never ends, which costs a process.
+fn end_search(search: &glob::Search) -> CommandResult {
+    if search.is_given_up() { Err(CommandError::Text(glob::TOO_SLOW)) } else { Ok(()) }
 }
 
 /// The cursor argument of a scan, as C's `strtoul` reads it: a sign is allowed, a NUL ends it, no
@@ -138,11 +103,11 @@ const SLOT_BITS: u32 = SLOT_COUNT.trailing_zeros();
 
 fn scan(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let mut cursor = cursor_arg(args[1])?;
-    let options = ScanOptions::parse(&args[2..], Search::new(&mut ctx.keys))?;
+    let options = ScanOptions::parse(&args[2..])?;
     if options.no_values || options.no_scores {
         return Err(CommandError::Syntax);
     }
-    let (mut found, mut scratch) = (Vec::new(), Scratch::of_command(&mut ctx.keys));
+    let (mut found, mut scratch) = (Vec::new(), Scratch::of(&mut ctx.keys));
     // Empty buckets count too, so that a sparse table cannot hold up others.
     for _ in 0..options.count.saturating_mul(10) {
         let before = found.len();
@@ -159,7 +124,6 @@ fn scan(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
             .type_name
             .is_none_or(|name| name.eq_ignore_ascii_case(entry.value().type_name().as_bytes()))
     };
-    ctx.keys.charge(found.len());
     // What is due stays where it is: which keys a step meets may depend on the tables' layout.
     found.retain(|key| options.matches(key) && ctx.keys.peek_live(key).is_some_and(is_wanted));
     ctx.reply.array(2);
@@ -168,22 +132,18 @@ fn scan(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     for key in &found {
         ctx.reply.bulk(key);
     }
-    options.search.end(&mut ctx.keys)
+    options.end()
 }
 
 /// Adds the keys of one bucket; returns the cursor of the next, 0 at the end.
 fn scan_bucket(keys: &mut Keys<'_>, cursor: u64, found: &mut Vec<Vec<u8>>) -> u64 {
-    let by_content = keys.clock().shows_content_only();
     let db = usize::from(keys.db());
     let db = &keys.space().dbs[db];
     let wanted = (cursor % u64::from(SLOT_COUNT)) as usize;
     let Some(slot) = db.next_occupied(wanted) else { return 0 };
     let inner = if slot == wanted { cursor >> SLOT_BITS } else { 0 };
     let find = |entry: &Entry| found.push(entry.key().to_vec());
-    let next = db.slot(slot).map_or(0, |keys| match by_content {
-        true => keys.entries.scan_by_content(inner, find),
-        false => keys.entries.scan(inner, find),
-    });
+    let next = db.slot(slot).map_or(0, |keys| keys.entries.scan(inner, find));
     if next != 0 {
         return next << SLOT_BITS | slot as u64;
     }
@@ -197,9 +157,8 @@ fn keys(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let db = usize::from(ctx.keys.db());
     let mut found: Vec<&[u8]> = Vec::new();
     let mut due = false;
-    let search = Search::new(&mut ctx.keys);
+    let search = glob::Search::of_data();
     for (_, entry) in ctx.keys.space().dbs[db].iter() {
-        search.meet(entry.key());
         if pattern != b"*" && !search.matches(pattern, entry.key()) {
             continue;
         }
@@ -208,21 +167,14 @@ fn keys(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
             _ => found.push(entry.key()),
         }
     }
-    // What was found until then depends on the table's order, and a script would pay for it.
-    if search.glob.is_given_up() {
-        return search.end(&mut ctx.keys);
-    }
-    if clock.shows_content_only() {
-        found.sort_unstable();
-    }
+    end_search(&search)?;
     ctx.reply.array(found.len());
     found.iter().for_each(|key| ctx.reply.bulk(key));
-    let len = found.len();
-    ctx.keys.charge(len);
+
     if due {
         ctx.keys.note_due();
     }
-    search.end(&mut ctx.keys)
+    Ok(())
 }
 
 /// How often an expired key is drawn before RANDOMKEY gives up.

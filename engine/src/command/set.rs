@@ -4,17 +4,16 @@ use super::collection::{
     Picks, Remainder, are_many_draws, at_least, count_arg, distinct, numkeys_arg, repeated,
     scan_buckets, signed_arg,
 };
-use super::scan::{ScanOptions, Search, cursor_arg};
+use super::scan::{ScanOptions, cursor_arg};
 use super::{Command, CommandResult, Ctx, is_option};
 use crate::error::CommandError;
-use crate::growth::{PickScratch, Scratch};
 use crate::hyperloglog;
-use crate::overhead::Before;
 use crate::random::Rng;
 use crate::reply::Reply;
+use crate::scratch::{PickScratch, Scratch};
 use crate::value::packed::{IntText, Item};
 use crate::value::set::Set;
-use crate::value::{Aggregate, Value, ValueMut, ValueRef};
+use crate::value::{Aggregate, Value, ValueMut};
 use holdfast_proto::events::EventClasses;
 
 pub(super) const COMMANDS: &[Command] = &[
@@ -50,11 +49,8 @@ fn sadd(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
 /// Returns how many are new.
 fn add_members(ctx: &mut Ctx<'_>, key: &[u8], members: &[&[u8]]) -> Result<usize, CommandError> {
     let set = ctx.keys.set_or_new(key)?;
-    let before = Before::of(ValueRef::Set(set), members.iter().copied(), ctx.limits);
     let added = members.iter().filter(|member| set.add(member, ctx.limits)).count();
     if added > 0 {
-        let overhead = before.grown_to(set.len());
-        ctx.keys.owe(overhead);
         ctx.keys.changed_by(key, EventClasses::SET, "sadd");
     }
     Ok(added)
@@ -121,37 +117,31 @@ fn smismember(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
 }
 
 fn smembers(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
-    let by_content = ctx.keys.clock().shows_content_only();
-    let scratch = if by_content { Scratch::of_command(&mut ctx.keys) } else { Scratch::ANY };
     let set = ctx.keys.set(args[1])?;
     let len = set.map_or(0, Set::len);
-    // The list that puts them in order.
-    scratch.bear_bytes(len * 16)?;
     ctx.reply.set(len);
-    for member in set.into_iter().flat_map(|set| set.members(by_content)) {
+    for member in set.into_iter().flat_map(Set::iter) {
         ctx.reply.item(member);
     }
-    ctx.keys.charge(len);
     Ok(())
 }
 
 fn sscan(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let cursor = cursor_arg(args[2])?;
-    let search = Search::new(&mut ctx.keys);
-    let by_content = ctx.keys.clock().shows_content_only();
-    let count_max = Scratch::of_command(&mut ctx.keys).elements_max();
+
+    let count_max = Scratch::of(&mut ctx.keys).elements_max();
     let Some(set) = ctx.keys.set(args[1])? else {
         ctx.scan_header(0, 0);
         return Ok(());
     };
-    let options = ScanOptions::parse(&args[3..], search)?;
+    let options = ScanOptions::parse(&args[3..])?;
     if options.type_name.is_some() || options.no_values || options.no_scores {
         return Err(CommandError::Syntax);
     }
     let mut found = Vec::new();
     let mut visited = 0;
     let cursor = scan_buckets(cursor, options.count.min(count_max), |cursor| {
-        let next = set.scan(cursor, by_content, |member| {
+        let next = set.scan(cursor, |member| {
             visited += 1;
             if options.matches(member.bytes(&mut itoa::Buffer::new())) {
                 found.push(member);
@@ -163,8 +153,7 @@ fn sscan(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     ctx.reply.bulk_unsigned(cursor);
     ctx.reply.array(found.len());
     found.into_iter().for_each(|member| ctx.reply.item(member));
-    ctx.keys.charge(visited);
-    options.search.end(&mut ctx.keys)
+    options.end()
 }
 
 // ---- random members ------------------------------------------------------------------------------
@@ -190,7 +179,7 @@ fn spop_one(ctx: &mut Ctx<'_>, key: &[u8]) -> CommandResult {
 }
 
 fn spop_many(ctx: &mut Ctx<'_>, key: &[u8], count: usize) -> CommandResult {
-    let scratch = Scratch::of_write(&mut ctx.keys);
+    let scratch = Scratch::of(&mut ctx.keys);
     let taken = match ctx.keys.set_mut(key)? {
         None => Vec::new(),
         Some(_) if count == 0 => Vec::new(),
@@ -221,7 +210,6 @@ fn srandmember(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
         [_, _, count] => Some(Picks::new(signed_arg(count)?)?),
         _ => return Err(CommandError::Syntax),
     };
-    let by_content = ctx.keys.clock().shows_content_only();
     let scratch = PickScratch::of(&mut ctx.keys);
     let Some(set) = ctx.keys.set(args[1])? else {
         match picks {
@@ -235,40 +223,37 @@ fn srandmember(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
         return Ok(());
     };
     scratch.bear(picks.count(), set.len(), set.iter())?;
-    let picked = reply_random(&mut ctx.reply, set, picks, &mut ctx.rng, by_content, scratch)?;
-    ctx.keys.charge(picked);
-    Ok(())
+    reply_random(&mut ctx.reply, set, picks, &mut ctx.rng, scratch)
 }
 
-/// Returns how many members were picked.
 fn reply_random(
     reply: &mut Reply<'_>,
     set: &Set,
     picks: Picks,
     rng: &mut Rng,
-    by_content: bool,
     scratch: PickScratch,
-) -> Result<usize, CommandError> {
+) -> CommandResult {
     let count = match picks {
         Picks::Distinct(count) => {
             let members = if count >= set.len() {
-                set.members(by_content).map(Item::to_vec).collect()
+                set.iter().map(Item::to_vec).collect()
             } else {
                 distinct(count, set.len(), rng, scratch, drawing(set, count), || set.candidates())?
             };
             reply.array(members.len());
             members.iter().for_each(|member| reply.bulk(member));
-            return Ok(members.len());
+            return Ok(());
         }
         Picks::Repeated(count) => count,
     };
     let draw = drawing(set, count);
     reply.array(count);
-    Ok(repeated(count, || {
+    repeated(count, || {
         let member = draw(rng);
         reply.bulk(&member);
         member.len()
-    }))
+    });
+    Ok(())
 }
 
 /// What draws a member, so many times.
@@ -291,7 +276,7 @@ enum Operation {
 }
 
 fn combine(ctx: &mut Ctx<'_>, keys: &[&[u8]], operation: Operation) -> CommandResult {
-    let scratch = Scratch::of_command(&mut ctx.keys);
+    let scratch = Scratch::of(&mut ctx.keys);
     let members = match operation {
         Operation::Union => {
             let union = union(ctx, keys, scratch)?;
@@ -308,7 +293,7 @@ fn combine(ctx: &mut Ctx<'_>, keys: &[&[u8]], operation: Operation) -> CommandRe
 }
 
 fn combine_store(ctx: &mut Ctx<'_>, args: &[&[u8]], operation: Operation) -> CommandResult {
-    let (mut set, scratch) = (Set::new(), Scratch::of_write(&mut ctx.keys));
+    let (mut set, scratch) = (Set::new(), Scratch::of(&mut ctx.keys));
     let members = match operation {
         Operation::Union => {
             set = union(ctx, &args[2..], scratch)?;
@@ -330,7 +315,7 @@ fn combine_store(ctx: &mut Ctx<'_>, args: &[&[u8]], operation: Operation) -> Com
             Operation::Difference => "sdiffstore",
         };
         let value = Value::Set(set);
-        crate::growth::add_value(&mut ctx.keys, args[1], &value, ctx.limits)?;
+        crate::growth::add_value(&mut ctx.keys, args[1], &value)?;
         ctx.keys.insert(args[1], value, None);
         ctx.keys.notify(EventClasses::SET, event, args[1]);
     }
@@ -373,7 +358,7 @@ impl<'a, 'b> Counting<'a, 'b> {
 
 fn sintercard(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let Counting { keys, limit, .. } = Counting::parse(args, Operation::Intersection)?;
-    let scratch = Scratch::of_command(&mut ctx.keys);
+    let scratch = Scratch::of(&mut ctx.keys);
     let count = intersection(ctx, keys, scratch)?.len().min(limit);
     ctx.reply.count(count);
     Ok(())
@@ -381,7 +366,7 @@ fn sintercard(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
 
 fn sdiffcard(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let Counting { keys, limit, .. } = Counting::parse(args, Operation::Difference)?;
-    let scratch = Scratch::of_command(&mut ctx.keys);
+    let scratch = Scratch::of(&mut ctx.keys);
     let count = difference(ctx, keys, scratch)?.len().min(limit);
     ctx.reply.count(count);
     Ok(())
@@ -389,7 +374,7 @@ fn sdiffcard(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
 
 fn sunioncard(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let Counting { keys, limit, approximately } = Counting::parse(args, Operation::Union)?;
-    let scratch = Scratch::of_command(&mut ctx.keys);
+    let scratch = Scratch::of(&mut ctx.keys);
     let count = if approximately {
         estimated_union(ctx, keys)?
     } else if let [key] = keys {
@@ -412,8 +397,6 @@ fn estimated_union(ctx: &mut Ctx<'_>, keys: &[&[u8]]) -> Result<usize, CommandEr
             let mut buffer = IntText::new();
             adder.add(&mut counter, member.bytes(&mut buffer)).expect(VALID);
         }
-        let len = set.len();
-        ctx.keys.charge(len);
     }
     Ok(hyperloglog::count(&counter).expect(VALID) as usize)
 }
@@ -423,8 +406,7 @@ fn union(ctx: &mut Ctx<'_>, keys: &[&[u8]], mut scratch: Scratch) -> Result<Set,
     /// In a packed result, each of which goes through all of it.
     const LOOKUPS_MAX: usize = 16 * 1024;
     let small_max = ctx.limits.set_max_intset_entries.max(ctx.limits.set_max_listpack_entries);
-    let by_content = ctx.keys.clock().shows_content_only();
-    let is_script = ctx.keys.clock().script;
+
     let (mut union, mut added) = (Set::new(), 0);
     for key in keys {
         let Some(set) = ctx.keys.set(key)? else { continue };
@@ -432,19 +414,16 @@ fn union(ctx: &mut Ctx<'_>, keys: &[&[u8]], mut scratch: Scratch) -> Result<Set,
             scratch.bear(set.iter())?;
             union = Set::with_room(set.len());
         }
-        let len = set.len();
-        added += len;
-        // A script sees the order of the result.
-        if added > LOOKUPS_MAX && union.as_ints().is_none() && !is_script {
+        added += set.len();
+        if added > LOOKUPS_MAX && union.as_ints().is_none() {
             ValueMut::Set(&mut union).unpack();
         }
-        for member in set.members(by_content) {
+        for member in set.iter() {
             if union.add(member.bytes(&mut IntText::new()), ctx.limits) && !scratch.take(member) {
                 break;
             }
         }
         scratch.check()?;
-        ctx.keys.charge(len);
     }
     Ok(union)
 }
@@ -502,11 +481,7 @@ fn members_of(
     key: &[u8],
     scratch: Scratch,
 ) -> Result<Vec<Vec<u8>>, CommandError> {
-    let by_content = ctx.keys.clock().shows_content_only();
     let set = ctx.keys.set(key)?;
     scratch.bear(set.into_iter().flat_map(Set::iter))?;
-    let members: Vec<_> =
-        set.into_iter().flat_map(|set| set.members(by_content)).map(Item::to_vec).collect();
-    ctx.keys.charge(members.len());
-    Ok(members)
+    Ok(set.into_iter().flat_map(Set::iter).map(Item::to_vec).collect())
 }

@@ -7,6 +7,7 @@ use crate::hash;
 use crate::keyspace::Keys;
 use crate::num::{int_arg, parse_f64};
 use crate::reply::REPLY_BYTES_MAX;
+use crate::scratch::Scratch;
 use crate::value::list::{End, List};
 use crate::value::packed::{IntText, Item};
 use crate::value::{PACKED_MAX, Value, ValueRef};
@@ -53,8 +54,6 @@ struct Elements {
 struct Lookups {
     /// Bytes that may still be copied; `None`: there was more.
     left: Option<usize>,
-    /// What was left when a script last paid.
-    paid_to: usize,
 }
 
 impl Lookups {
@@ -74,24 +73,21 @@ impl Lookups {
         }
     }
 
-    fn check(&mut self, keys: &mut Keys<'_>) -> CommandResult {
-        if let Some(left) = self.left {
-            keys.charge_bytes(std::mem::replace(&mut self.paid_to, left) - left);
-            return Ok(());
-        }
-        keys.charge(REPLY_BYTES_MAX);
-        Err(CommandError::Text("ERR the values that the patterns name are too long together"))
+    fn check(&self) -> CommandResult {
+        self.left.map(drop).ok_or(CommandError::Text(
+            "ERR the values that the patterns name are too long together",
+        ))
     }
 }
 
 /// What a BY pattern has named. The elements of a list may all be the same, so each text is kept once.
 struct Texts {
     kept: HashSet<Rc<[u8]>, FixedState>,
-    scratch: growth::Scratch,
+    scratch: Scratch,
 }
 
 impl Texts {
-    fn new(scratch: growth::Scratch) -> Self {
+    fn new(scratch: Scratch) -> Self {
         Self { kept: HashSet::with_hasher(FixedState::with_seed(hash::current_seed())), scratch }
     }
 
@@ -111,7 +107,6 @@ impl Texts {
 
 /// Each name that patterns and elements make is put together and hashed. Ordinary ones are free.
 fn admit_names<'a>(
-    keys: &mut Keys<'_>,
     patterns: &[&[u8]],
     elements: impl ExactSizeIterator<Item = &'a [u8]>,
 ) -> CommandResult {
@@ -136,25 +131,23 @@ fn admit_names<'a>(
             "ERR the names that the patterns make are too long together",
         ));
     }
-    if keys.clock().script {
-        keys.space().charged += bytes / 64;
-    }
+
     Ok(())
 }
 
 fn run(ctx: &mut Ctx<'_>, args: &[&[u8]], may_store: bool) -> CommandResult {
     let options = Options::parse(&args[2..], may_store)?;
     let (elements, is_set) = Elements::read(ctx, args[1])?;
-    let lookups = &mut Lookups { left: Some(REPLY_BYTES_MAX), paid_to: REPLY_BYTES_MAX };
+    let lookups = &mut Lookups { left: Some(REPLY_BYTES_MAX) };
     // A BY pattern without a star names no key: elements keep the order that they are stored in.
     let keep_order = options.by.is_some_and(|by| !by.contains(&b'*'));
-    let content_only = ctx.keys.clock().shows_content_only();
+
     if let Some(by) = options.by.filter(|_| !keep_order) {
-        admit_names(&mut ctx.keys, &[by], (0..elements.len()).map(|at| elements.get(at)))?;
+        admit_names(&[by], (0..elements.len()).map(|at| elements.get(at)))?;
     }
     let order = match (keep_order, is_set) {
         // A set has no order, and what is stored must not depend on the layout of a table.
-        (true, true) if options.store.is_some() || content_only => {
+        (true, true) if options.store.is_some() || ctx.keys.clock().script => {
             Options { by: None, alpha: true, ..options.clone() }.sorted(
                 &mut ctx.keys,
                 &elements,
@@ -167,10 +160,9 @@ fn run(ctx: &mut Ctx<'_>, args: &[&[u8]], may_store: bool) -> CommandResult {
         (true, false) => (0..elements.len()).collect(),
         (false, _) => options.sorted(&mut ctx.keys, &elements, lookups)?,
     };
-    ctx.keys.charge(elements.len());
     let chosen = &order[options.limit(elements.len())];
     let chosen = chosen.iter().map(|&at| elements.get(at));
-    admit_names(&mut ctx.keys, &options.get, chosen.clone())?;
+    admit_names(&options.get, chosen.clone())?;
     match options.store {
         Some(key) => store(ctx, key, chosen, &options.get, lookups),
         None => reply(ctx, chosen, &options.get, lookups),
@@ -223,7 +215,7 @@ impl<'a> Options<'a> {
         if !self.alpha {
             let weights: Vec<_> =
                 all.map(|at| self.number(keys, elements.get(at), lookups)).collect();
-            lookups.check(keys)?;
+            lookups.check()?;
             // All are looked up before one is refused: which keys that are due a command deletes must
             // not depend on the order of a table.
             if weights.iter().any(|weight| weight.is_nan()) {
@@ -238,11 +230,11 @@ impl<'a> Options<'a> {
             return Ok(self.arranged(elements, |_, _| Ordering::Equal));
         };
         // A key that is missing comes first.
-        let mut known = Texts::new(growth::Scratch::of_command(keys));
+        let mut known = Texts::new(Scratch::of(keys));
         let texts: Vec<_> = all
             .map(|at| lookups.get(keys, pattern, elements.get(at)).map(|text| known.keep(&text)))
             .collect();
-        lookups.check(keys)?;
+        lookups.check()?;
         known.scratch.check()?;
         Ok(self.arranged(elements, |a, b| texts[a].cmp(&texts[b])))
     }
@@ -283,7 +275,7 @@ impl Elements {
     /// The elements of a value, in its order, and whether it is a set, which has none.
     fn read(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<(Self, bool), CommandError> {
         let mut elements = Self::default();
-        let mut scratch = growth::Scratch::of_command(&mut ctx.keys);
+        let mut scratch = Scratch::of(&mut ctx.keys);
         let value = ctx.keys.get(key);
         let mut take = |item: Item<'_>| scratch.take(item).then(|| elements.push(item));
         match value {
@@ -374,7 +366,7 @@ fn reply<'a>(
             let value = lookups.get(&mut ctx.keys, pattern, element);
             ctx.reply.bulk_or_null(value.as_deref());
         }
-        lookups.check(&mut ctx.keys)?;
+        lookups.check()?;
     }
     Ok(())
 }
@@ -387,14 +379,14 @@ fn store<'a>(
     lookups: &mut Lookups,
 ) -> CommandResult {
     let (mut list, limits) = (List::new(), ctx.limits);
-    let mut room = Some(growth::room_for_value(&mut ctx.keys, key, limits));
+    let mut room = Some(growth::room_for_value(&mut ctx.keys, key));
     let mut push = |text: &[u8]| {
-        room = room.and_then(|room| room.checked_sub(text.len() + growth::ELEMENT));
+        room = room.and_then(|room| room.checked_sub(text.len() + 2));
         if room.is_some() {
             list.push(End::Back, text, limits);
         }
     };
-    // To the end in any case: look-ups delete keys that are due, and scripts pay for them.
+    // To the end in any case: look-ups delete keys that are due.
     for element in chosen {
         if get.is_empty() {
             push(element);
@@ -402,7 +394,7 @@ fn store<'a>(
         for pattern in get {
             push(&lookups.get(&mut ctx.keys, pattern, element).unwrap_or_default());
         }
-        lookups.check(&mut ctx.keys)?;
+        lookups.check()?;
     }
     room.ok_or(CommandError::Text(growth::OUT_OF_MEMORY))?;
     let len = list.len();
@@ -410,7 +402,7 @@ fn store<'a>(
         ctx.keys.delete(key);
     } else {
         let value = Value::List(list);
-        growth::add_value(&mut ctx.keys, key, &value, ctx.limits)?;
+        growth::add_value(&mut ctx.keys, key, &value)?;
         ctx.keys.insert(key, value, None);
         ctx.keys.notify(EventClasses::LIST, "sortstore", key);
     }

@@ -5,7 +5,6 @@ use crate::config::EngineLimits;
 use crate::digest::Digest;
 use crate::error::CommandError;
 use crate::num::{int_arg, parse_i64};
-use crate::overhead;
 use crate::reply::Reply;
 use crate::value::Aggregate;
 use crate::value::stream::log::{NewId, Trim, TrimUntil};
@@ -367,7 +366,7 @@ fn xadd(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
         ctx.keys.account(key);
         return Ok(());
     }
-    let is_new = existing.is_none();
+
     let id = match existing {
         Some(stream) if stream.log.last_id == StreamId::MAX => {
             return Err(CommandError::Text(
@@ -389,7 +388,6 @@ fn xadd(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
         stream.producers.get_or_insert_default().add(producer, entry, id);
     }
     let trimmed = options.trim.map_or(0, |trim| stream.trim(trim, options.references));
-    ctx.keys.owe(overhead::STREAM_PART * (usize::from(is_new) + usize::from(producer.is_some())));
     ctx.keys.modified(key);
     ctx.keys.notify(EventClasses::STREAM, "xadd", key);
     if trimmed > 0 {
@@ -397,16 +395,6 @@ fn xadd(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     }
     ctx.reply.stream_id(id);
     Ok(())
-}
-
-/// How an XADD or XTRIM trims, if it does.
-pub(super) fn trim_of(
-    args: &[&[u8]],
-    xadd: bool,
-    limits: &EngineLimits,
-) -> Option<(Trim, References)> {
-    let Options { trim, references, .. } = Options::parse(args, xadd, limits).ok()?;
-    Some((trim?, references))
 }
 
 fn xtrim(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {

@@ -8,6 +8,7 @@ use super::{Command, CommandResult, Ctx, is_option};
 use crate::error::CommandError;
 use crate::growth::{self, PENDING};
 use crate::num::{int_arg, parse_i64};
+use crate::value::ValueRef;
 use crate::value::stream::group::Pending;
 use crate::value::stream::{References, StreamId};
 use holdfast_proto::events::EventClasses;
@@ -58,9 +59,13 @@ fn parse<'a, 'b>(args: &'a [&'b [u8]]) -> Result<(References, &'a [&'b [u8]]), C
 
 /// Each id is looked for in all groups. Seconds of that would be taken for a command that never ends, which costs a process.
 fn admit(ctx: &mut Ctx<'_>, key: &[u8], references: References, ids: usize) -> CommandResult {
-    const LOOKS_MAX: u64 = 20_000_000;
+    const LOOKS_MAX: usize = 20_000_000;
     let looks = !matches!(references, References::Keep);
-    if looks && super::cost::group_count(&mut ctx.keys, key) * ids as u64 > LOOKS_MAX {
+    let groups = match ctx.keys.peek_live(key).map(|entry| entry.value()) {
+        Some(ValueRef::Stream(stream)) => stream.groups().map_or(0, |groups| groups.len()),
+        _ => 0,
+    };
+    if looks && groups * ids > LOOKS_MAX {
         return Err(CommandError::Text("ERR too many IDs for a stream with so many groups"));
     }
     Ok(())

@@ -2,11 +2,10 @@
 
 use super::object::{check_subcommand, help};
 use super::stream::{end_arg, id_arg, id_args, id_or_edge_arg, quoted, start_arg};
-use super::{Command, CommandResult, Ctx, cost, is_option};
+use super::{Command, CommandResult, Ctx, is_option};
 use crate::error::CommandError;
 use crate::growth::{self, PENDING};
 use crate::num::{int_arg, parse_i64};
-use crate::overhead;
 use crate::value::Value;
 use crate::value::stream::StreamId;
 use crate::value::stream::group::{Group, Pending};
@@ -143,13 +142,11 @@ fn create_group(ctx: &mut Ctx<'_>, args: &[&[u8]], entries_read: Option<u64>) ->
     };
     if stream.is_none() {
         ctx.keys.insert(key, Value::Stream(Box::default()), None);
-        ctx.keys.owe(overhead::STREAM_PART);
     }
     let stream = ctx.keys.stream_or_new(key)?;
     if !stream.groups_mut().insert(Group::new(name, id, entries_read)) {
         return Err(CommandError::Text("BUSYGROUP Consumer Group name already exists"));
     }
-    ctx.keys.owe(overhead::GROUP);
     ctx.keys.account(key);
     ctx.keys.notify(EventClasses::STREAM, "xgroup-create", key);
     ctx.reply.ok();
@@ -168,7 +165,6 @@ fn change_consumer(
     if is_option(args[1], "CREATECONSUMER") {
         let created = group.create_consumer(args[4], now_ms).is_some();
         drop(group);
-        ctx.keys.owe(if created { overhead::STREAM_PART } else { 0 });
         ctx.reply.flag(created);
         return Ok(created.then_some("xgroup-createconsumer"));
     }
@@ -489,7 +485,7 @@ fn xautoclaim(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let (consumer, created) = group.see_consumer(args[3], now_ms);
     let (mut claimed, mut gone) = (Vec::new(), Vec::new());
     let mut attempts = count.saturating_mul(ATTEMPTS_FACTOR);
-    let (mut next, mut passed, mut is_there) = (Some(start), 0, log.finder());
+    let (mut next, mut is_there) = (Some(start), log.finder());
     let cursor = loop {
         let Some(pending) = next.and_then(|next| group.next_pending(next)) else {
             break StreamId::MIN;
@@ -499,7 +495,7 @@ fn xautoclaim(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
         }
         attempts -= 1;
         next = pending.id.next();
-        passed += cost::of_way(log, pending.id);
+
         if !is_there(pending.id) {
             group.remove_pending(pending.id);
             gone.push(pending.id);
@@ -520,7 +516,6 @@ fn xautoclaim(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     ctx.reply.array(gone.len());
     gone.into_iter().for_each(|id| ctx.reply.stream_id(id));
     drop(group);
-    ctx.keys.charge_bytes(2 * passed);
     ctx.keys.account(args[1]);
     if created {
         ctx.keys.notify(EventClasses::STREAM, "xgroup-createconsumer", args[1]);

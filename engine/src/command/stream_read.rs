@@ -9,7 +9,7 @@ use crate::error::CommandError;
 use crate::growth::{self, PENDING};
 use crate::num::{int_arg, parse_i64};
 use crate::reply::Reply;
-use crate::value::ValueRef;
+
 use crate::value::stream::StreamId;
 use crate::value::stream::group::{Group, Pending};
 use crate::value::stream::log::Log;
@@ -40,17 +40,10 @@ struct Allowance {
     entries_max: usize,
     bytes_max: usize,
     taken: usize,
-    /// See [`crate::blocking::Waiters::claims_left`].
-    claims_left: Option<usize>,
 }
 
 impl Allowance {
-    const ANY: Self =
-        Self { entries_max: usize::MAX, bytes_max: usize::MAX, taken: 0, claims_left: None };
-    /// What a claimed entry counts besides its reply, if its node is of the usual length: it is looked up there.
-    const CLAIM_BYTES: usize = 1 << 10;
-    /// And a new one.
-    const NEW_BYTES: usize = 64;
+    const ANY: Self = Self { entries_max: usize::MAX, bytes_max: usize::MAX, taken: 0 };
 
     /// The first entry goes in however long it is.
     fn is_spent(&self, reply: &Reply<'_>) -> bool {
@@ -64,29 +57,6 @@ impl Allowance {
         const ENTRY_BYTES_MIN: usize = 16;
         let by_size = self.bytes_max / ENTRY_BYTES_MIN + 1;
         by_size.min(self.entries_max.saturating_sub(self.taken))
-    }
-
-    /// No more than so many further entries are claimed.
-    fn claims_max(&self) -> usize {
-        self.claims_left.map_or(usize::MAX, |left| left.div_ceil(Self::CLAIM_BYTES))
-    }
-
-    fn count_claim(&mut self, log: &Log, id: StreamId, reply_len: usize) {
-        let node_len = log.node_of(id).map_or(0, |at| log.nodes()[at].packed().byte_len());
-        self.count_cost(Self::CLAIM_BYTES.max(node_len / 4) + reply_len);
-    }
-
-    /// `node`: that of the entry before. Each is gone through, also where its entries are deleted.
-    fn count_new(&mut self, log: &Log, id: StreamId, reply_len: usize, node: &mut Option<usize>) {
-        if self.claims_left.is_some() {
-            let entered = log.node_of(id).filter(|at| node.replace(*at) != Some(*at));
-            let node_len = entered.map_or(0, |at| log.nodes()[at].packed().byte_len());
-            self.count_cost(Self::NEW_BYTES + node_len / 4 + reply_len);
-        }
-    }
-
-    fn count_cost(&mut self, bytes: usize) {
-        self.claims_left = self.claims_left.map(|left| left.saturating_sub(bytes));
     }
 
     /// Counts an entry, if there is room for one.
@@ -154,7 +124,7 @@ impl<'a, 'b> Request<'a, 'b> {
                          instead.",
                     ));
                 }
-                // Routing, rights and prices find keys and groups by these words.
+                // Routing and rights find keys and groups by these words.
                 let is_keyword =
                     |name: &&[u8]| is_option(name, "STREAMS") || is_option(name, "GROUP");
                 let misleads =
@@ -239,7 +209,6 @@ fn admit_repeats(ctx: &mut Ctx<'_>, request: &Request<'_, '_>) -> CommandResult 
             "ERR the names of group and consumer are too long for so many streams",
         ));
     }
-    ctx.keys.charge_bytes(names_len * request.keys.len() / 8);
     let mut names = request.keys.to_vec();
     names.sort_unstable();
     let mut repeated = 0;
@@ -248,7 +217,8 @@ fn admit_repeats(ctx: &mut Ctx<'_>, request: &Request<'_, '_>) -> CommandResult 
         // Entries that were deleted stay pending.
         let group = request.group.and_then(|(name, _)| stream.group(name));
         let pending = group.map_or(0, |group| group.pending_len()) * size_of::<StreamId>();
-        let bytes = growth::content_len(ValueRef::Stream(stream)) + pending;
+        let bytes =
+            stream.log.nodes().iter().map(|node| node.packed().byte_len()).sum::<usize>() + pending;
         repeated += (same.len() - FREE_REPEATS) * bytes;
     }
     if repeated > REPEATED_BYTES_MAX {
@@ -282,13 +252,13 @@ fn xread(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
         });
     }
     let whole = ctx.reply.deferred();
-    let (mut served, mut passed) = (0, 0);
+    let mut served = 0;
     for (key, &after) in request.keys.iter().zip(&after) {
         if request.allowance.is_spent(&ctx.reply) {
             break;
         }
         let Some(stream) = ctx.keys.stream(key)? else { continue };
-        passed += wide_ways(&stream.log, after);
+
         if !stream.log.has_live_after(after) {
             continue;
         }
@@ -304,7 +274,7 @@ fn xread(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
         ctx.reply.finish_array(array, request.allowance.taken - before);
         served += 1;
     }
-    ctx.keys.space().waiters.passed = passed;
+
     if served > 0 {
         ctx.reply.finish_map_or_array(whole, served);
         return Ok(());
@@ -351,16 +321,12 @@ enum Wanted {
 }
 
 fn xreadgroup(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
-    const NAME_BYTES_PER_ELEMENT: usize = 4;
     let now_ms = ctx.keys.now_ms();
     let request = Request::parse(args, ctx, true)?;
     admit_repeats(ctx, &request)?;
     let mut allowance = request.allowance;
     let (group_name, consumer_name) = request.group.expect("checked by the parser");
-    // They are compared with several others in each stream, also if the last one then has no such group.
-    let names_len = group_name.len() + consumer_name.len();
-    let mut passed = names_len * request.keys.len() / NAME_BYTES_PER_ELEMENT;
-    ctx.keys.space().waiters.passed = passed;
+
     let (mut wanted, mut consumers_bytes) = (Vec::with_capacity(request.keys.len()), 0);
     for (key, id) in request.keys.iter().zip(request.ids) {
         let stream = ctx.keys.stream(key)?;
@@ -390,23 +356,15 @@ fn xreadgroup(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
             },
         });
     }
-    // The first entry must fit, the others are delivered as far as they do.
+    // Only the first entry must fit: what is delivered cannot depend on the primary's memory.
     let adds_pending = !request.noack && wanted.iter().any(|it| matches!(it, Wanted::New));
     growth::tolerate(&mut ctx.keys, consumers_bytes + usize::from(adds_pending) * PENDING)?;
-    // What is delivered must not depend on the memory of one primary.
-    let is_bounded = adds_pending && !ctx.keys.space().executes_first();
-    if is_bounded {
-        let more = ctx.keys.space().growth.tolerance() / PENDING;
-        allowance.entries_max = allowance.entries_max.min(1 + more);
-    }
-    allowance.claims_left = ctx.keys.space().waiters.claims_left;
+
     let whole = ctx.reply.deferred();
     let mut served = 0;
     let mut look_again_ms = None;
     for (key, wanted) in request.keys.iter().zip(wanted) {
-        // A waiter that has got something leaves its other streams to the next call.
-        let is_served = served > 0 && allowance.claims_max() == 0;
-        if is_served || allowance.is_spent(&ctx.reply) {
+        if allowance.is_spent(&ctx.reply) {
             break;
         }
         let Some(stream) = ctx.keys.stream_mut(key)? else { continue };
@@ -422,7 +380,7 @@ fn xreadgroup(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
                     None => (Vec::new(), None),
                 };
                 look_again_ms = look_again_ms.into_iter().chain(next_ms).min();
-                passed += wide_ways(log, group.last_id);
+
                 let has_new = log.has_live_after(group.last_id);
                 if has_new || !claimed.is_empty() {
                     stream_header(&mut ctx.reply, key);
@@ -442,14 +400,7 @@ fn xreadgroup(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
             ctx.keys.notify(EventClasses::STREAM, "xgroup-createconsumer", key);
         }
     }
-    ctx.keys.space().waiters.claims_left = allowance.claims_left;
-    ctx.keys.space().waiters.passed = passed;
-    if is_bounded {
-        growth::tolerate(&mut ctx.keys, allowance.taken.saturating_sub(1) * PENDING)
-            .expect("no more are delivered than there is room for");
-    } else if adds_pending {
-        ctx.keys.owe(allowance.taken.saturating_sub(1) * PENDING);
-    }
+
     if served > 0 {
         ctx.reply.finish_map_or_array(whole, served);
     } else {
@@ -465,13 +416,7 @@ fn xreadgroup(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
 const WIDE: usize = 4096;
 
 fn is_behind_wide(log: &Log, id: StreamId) -> bool {
-    super::cost::of_way(log, id) >= WIDE
-}
-
-/// Elements of wide nodes that are gone through for the entries after an id.
-fn wide_ways(log: &Log, after: StreamId) -> usize {
-    let ids = [after, StreamId::MAX].into_iter().filter(|_| after < log.last_id);
-    ids.map(|id| super::cost::of_way(log, id)).filter(|way| *way >= WIDE).sum()
+    log.node_of(id).is_some_and(|at| log.nodes()[at].packed().len_at_most() >= WIDE)
 }
 
 /// A command that waits for entries to become claimable is looked at no more often than this.
@@ -498,11 +443,7 @@ struct Delivery<'a> {
 impl Delivery<'_> {
     /// Entries that are pending for at least `idle_ms`, with the longest first; and when there may be others.
     fn claimable(&self, log: &Log, group: &mut Group, idle_ms: u64) -> (Vec<Pending>, Option<u64>) {
-        let (mut claimable, claims_max) = (Vec::new(), self.allowance.claims_max());
-        if claims_max == 0 {
-            return (claimable, Some(self.now_ms + LOOK_AGAIN_MS_MIN));
-        }
-        let most = self.count.min(self.allowance.entries_left()).min(claims_max);
+        let (mut claimable, most) = (Vec::new(), self.count.min(self.allowance.entries_left()));
         // What is delivered from now on may be claimed as much later.
         let mut next_ms = self.now_ms.saturating_add(idle_ms);
         group.visit_oldest(log, |pending| {
@@ -530,30 +471,29 @@ impl Delivery<'_> {
         let mut len = 0;
         for pending in claimed {
             let Some(entry) = log.get(pending.id) else { continue };
-            if self.allowance.claims_max() == 0 || !self.allowance.take(reply) {
+            if !self.allowance.take(reply) {
                 break;
             }
-            let before = reply.whole_len();
+
             reply.claimed_entry(&entry, self.now_ms - pending.delivered_ms, pending.deliveries);
-            self.allowance.count_claim(log, pending.id, reply.whole_len() - before);
+
             self.set_pending(group, pending.id, Pending::one_more(pending.deliveries));
             len += 1;
         }
         let start = group.last_id.next();
         let new = start.into_iter().flat_map(|start| log.range(start, StreamId::MAX));
-        let mut node = None;
+
         for entry in new.take(self.count - len) {
-            // A group that was set back has all of its stream for new, and that has woken nobody.
-            if len > 0 && self.allowance.claims_max() == 0 || !self.allowance.take(reply) {
+            if !self.allowance.take(reply) {
                 break;
             }
-            let before = reply.whole_len();
+
             group.advance(log, entry.id);
             match request.claim_ms {
                 Some(_) => reply.claimed_entry(&entry, 0, 0),
                 None => reply.stream_entry(&entry),
             }
-            self.allowance.count_new(log, entry.id, reply.whole_len() - before, &mut node);
+
             len += 1;
             if !request.noack {
                 self.set_pending(group, entry.id, 1);

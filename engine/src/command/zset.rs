@@ -1,16 +1,15 @@
 //! The commands of one sorted set. Those of several are in `zset_combine`, ranges in `zset_range`.
 
 use super::collection::{Picks, count_arg, counted_keys, picks_args, pop_count, scan_buckets};
-use super::scan::{ScanOptions, Search, cursor_arg};
+use super::scan::{ScanOptions, cursor_arg};
 use super::{Command, CommandResult, Ctx, is_option};
 use crate::blocking::BlockKind;
 use crate::error::CommandError;
-use crate::growth::Scratch;
 use crate::num::float_arg;
-use crate::overhead::Before;
 use crate::random::Rng;
 use crate::reply::Reply;
-use crate::value::ValueRef;
+use crate::scratch::Scratch;
+
 use crate::value::packed::Item;
 use crate::value::zset::{Inserted, ZSet};
 use holdfast_proto::events::EventClasses;
@@ -141,7 +140,6 @@ fn add_members(
         return Ok(());
     }
     let zset = ctx.keys.zset_or_new(key)?;
-    let before = Before::of(ValueRef::ZSet(zset), pairs.iter().map(|pair| pair.1), ctx.limits);
     let (mut added, mut moved, mut last) = (0, 0, None);
     for &(given, member) in pairs {
         last = options.new_score(zset.score(member), given)?;
@@ -153,10 +151,7 @@ fn add_members(
         }
     }
     let empty = zset.is_empty();
-    if added > 0 {
-        let overhead = before.grown_to(zset.len());
-        ctx.keys.owe(overhead);
-    }
+
     if added + moved > 0 {
         let event = if options.increment { "zincr" } else { "zadd" };
         ctx.keys.changed_by(key, EventClasses::ZSET, event);
@@ -247,21 +242,20 @@ fn rank(ctx: &mut Ctx<'_>, args: &[&[u8]], reverse: bool) -> CommandResult {
 
 fn zscan(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let cursor = cursor_arg(args[2])?;
-    let search = Search::new(&mut ctx.keys);
-    let by_content = ctx.keys.clock().shows_content_only();
-    let count_max = Scratch::of_command(&mut ctx.keys).elements_max();
+
+    let count_max = Scratch::of(&mut ctx.keys).elements_max();
     let Some(zset) = ctx.keys.zset(args[1])? else {
         ctx.scan_header(0, 0);
         return Ok(());
     };
-    let options = ScanOptions::parse(&args[3..], search)?;
+    let options = ScanOptions::parse(&args[3..])?;
     if options.type_name.is_some() || options.no_values {
         return Err(CommandError::Syntax);
     }
     let mut found = Vec::new();
     let mut visited = 0;
     let cursor = scan_buckets(cursor, options.count.min(count_max), |cursor| {
-        let next = zset.scan(cursor, by_content, |member, score| {
+        let next = zset.scan(cursor, |member, score| {
             visited += 1;
             if options.matches(member.bytes(&mut itoa::Buffer::new())) {
                 found.push((member, score));
@@ -278,8 +272,7 @@ fn zscan(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
             ctx.reply.bulk_double(score);
         }
     }
-    ctx.keys.charge(visited);
-    options.search.end(&mut ctx.keys)
+    options.end()
 }
 
 /// Writes members with their scores: flat in RESP2, pairs in RESP3.

@@ -5,9 +5,9 @@ use super::zset::reply_scored;
 use super::zset_range::store;
 use super::{Command, CommandResult, Ctx, is_option};
 use crate::error::CommandError;
-use crate::growth::Scratch;
 use crate::hash;
 use crate::num::{int_arg, parse_f64};
+use crate::scratch::Scratch;
 use crate::value::packed::Item;
 use crate::value::set::Set;
 use crate::value::zset::{ZSet, compare};
@@ -108,11 +108,7 @@ impl<'a> Request<'a> {
             aggregate: Aggregate::Sum,
             with_scores: false,
             limit: usize::MAX,
-            scratch: if form == Form::Store {
-                Scratch::of_write(&mut ctx.keys)
-            } else {
-                Scratch::of_command(&mut ctx.keys)
-            },
+            scratch: Scratch::of(&mut ctx.keys),
         };
         request.options(options, operation, form)?;
         Ok(request)

@@ -226,7 +226,7 @@ fn range(
 
 fn zrangestore(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let request = Request::parse(&args[3..], None, None, true)?;
-    let (mut result, mut scratch) = (ZSet::new(), crate::growth::Scratch::of_write(&mut ctx.keys));
+    let (mut result, mut scratch) = (ZSet::new(), crate::scratch::Scratch::of(&mut ctx.keys));
     if let Some(zset) = ctx.keys.zset(args[2])? {
         zset.visit(request.ranks(zset), false, |member, score| {
             if scratch.take(member) {
@@ -250,7 +250,7 @@ pub(super) fn store(
         ctx.keys.delete(key);
     } else {
         let value = Value::ZSet(zset);
-        crate::growth::add_value(&mut ctx.keys, key, &value, ctx.limits)?;
+        crate::growth::add_value(&mut ctx.keys, key, &value)?;
         ctx.keys.insert(key, value, None);
         ctx.keys.notify(EventClasses::ZSET, event, key);
     }

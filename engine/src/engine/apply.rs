@@ -3,13 +3,14 @@
 //! Nothing here runs Lua, reads a clock, checks a limit or refuses a record. The primary has decided all that.
 
 use super::Engine;
+use super::admission::defer;
 use crate::blocking::WaiterName;
 use crate::checkpoint::sections::Section;
 use crate::command::{self, Ctx};
+use crate::hash;
 use crate::keyspace::Clock;
 use crate::lane::Kept;
-
-use crate::hash;
+use crate::level::{self, UnsupportedLevel};
 use crate::outcome::Outcomes;
 use crate::random::Rng;
 use crate::replication::effects::{self, Call, Step};
@@ -22,21 +23,22 @@ use holdfast_proto::resp::parse_array;
 use smallvec::SmallVec;
 
 impl Engine {
-    /// Applies a record that a primary has executed. It pushes the answers that the primary gave, which a successor
-    /// may still owe.
-    pub(super) fn apply_executed(
+    /// Applies record number `index` of a committed entry. It pushes the answers that the primary gave, which a successor
+    /// may still owe. The only error is a format version that this build does not apply; nothing is changed then.
+    pub fn apply(
         &mut self,
         batch: &BatchHeader,
         index: u32,
         header: &RecordHeader,
         body: &[u8],
         out: &mut Outcomes,
-    ) {
+    ) -> Result<(), UnsupportedLevel> {
+        level::check_entry(batch.level, self.cfg.level_max)?;
         hash::enter(self.cfg.hash_seed);
         let space = &mut self.space;
-        (self.time_ms, space.level, space.searched) = (batch.time_ms, batch.level, 0);
-        (space.growth.limit, space.for_valkey) = (0, false);
-        space.growth.take(body.len());
+        (self.time_ms, space.level, space.for_valkey) = (batch.time_ms, batch.level, false);
+        space.growth.begin_batch(0);
+        space.growth.written += body.len() as u64;
         space.no_touch = header.flags & flags::NO_TOUCH != 0;
         self.holding.begin_record(out.buf.len());
         let is_clients = header.worker != WorkerId::SHARD;
@@ -67,6 +69,28 @@ impl Engine {
         self.space.no_touch = false;
         self.space.waiters.forget_wakeups();
         self.end_record(out);
+        Ok(())
+    }
+
+    /// Answers a quarantined record with an error instead of applying it. It takes its place in its lane.
+    pub fn refuse(
+        &mut self,
+        batch: &BatchHeader,
+        header: &RecordHeader,
+        error: &str,
+        out: &mut Outcomes,
+    ) {
+        (self.time_ms, self.space.level) = (batch.time_ms, batch.level);
+        if header.worker == WorkerId::SHARD || !self.admit(header, out) {
+            return;
+        }
+        if self.overtakes(header) {
+            return defer(header, out);
+        }
+        let start = out.buf.len();
+        Reply::new(&mut out.buf, false).error(error);
+        self.lanes.keep(header.slot, header.worker, Kept::from_bytes(&out.buf[start..]));
+        out.finish(header.worker, header.tag, AnswerStatus::Reply, start);
     }
 
     fn apply_step(&mut self, header: &RecordHeader, step: Step<'_>, out: &mut Outcomes) {
@@ -142,7 +166,7 @@ impl Engine {
     }
 
     /// Returns how many bytes of the reply were not held.
-    fn apply_call(
+    pub(super) fn apply_call(
         &mut self,
         call: Call,
         command: &[u8],
@@ -152,7 +176,10 @@ impl Engine {
         let mut args = SmallVec::new();
         let args = parse_array(command, &mut args).map_or(&[][..], |_| acl::split_caller(&args).1);
         let command = args.first().and_then(|name| command::lookup(name, self.space.level));
-        let command = command.filter(|it| it.spec.arity_fits(args.len()) && self.has_db(call.db));
+        // Scripts are logged as their effects.
+        let command = command.filter(|it| {
+            !it.is_scripting && it.spec.arity_fits(args.len()) && self.has_db(call.db)
+        });
         let Some(command) = command else {
             reply.error(&command::unknown(if args.is_empty() { &[b""] } else { args }).to_string());
             return 0;

@@ -5,8 +5,7 @@
 //!
 //! This is on the path of every write: no allocation per request, and no copy of a batch of plain writes.
 
-use super::records::{AFTER_FAILURE, ExecBody, answer_busy, import_mark};
-use super::{Engine, Place};
+use super::{Engine, NO_REPLICAS, Place};
 use crate::blocking::{BlockRequest, Waiter, WaiterName};
 use crate::checkpoint::sections::write_waiter;
 use crate::command::{self, Ctx, Registered};
@@ -17,13 +16,13 @@ use crate::outcome::Outcomes;
 use crate::random::Rng;
 use crate::replication::effects::{Call, Step};
 use crate::replication::{Verdict, run_recorded};
-use crate::reply::{REPLY_BYTES_MAX, Reply, TOO_LONG};
-use crate::{Gate, hash};
+use crate::reply::Reply;
+use crate::{hash, may_run_script};
 use bytes::Bytes;
-use holdfast_proto::acl;
+
 use holdfast_proto::frame::{
     AnswerStatus, BATCH_HEADER_LEN, BatchHeader, OUT_OF_ROOM, RECORD_HEADER_LEN, RecordHeader,
-    RecordOp, Watch, flags, is_durable, make_durable,
+    RecordOp, flags, is_durable, make_durable,
 };
 use holdfast_proto::ids::WorkerId;
 use holdfast_proto::resp::parse_array;
@@ -33,8 +32,8 @@ use std::ops::Range;
 
 /// A longer reply is not logged. A client that asks for it again after a failover is told that it was lost.
 const LOGGED_REPLY_BYTES_MAX: usize = 1 << 20;
-/// Once an entry is this much longer than its requests, further scripts and transactions are sent again for a later one.
-const ENTRY_BYTES_ENOUGH: usize = 8 << 20;
+/// A request up to this length is executed while the shard is not full, however little room its batch has.
+const SHORT_REQUEST_BYTES_MAX: usize = 64 << 10;
 /// The recorder keeps so much room for the steps of the next request.
 const STEPS_BYTES_KEPT: usize = 64 << 10;
 
@@ -68,7 +67,7 @@ pub struct Execution {
 /// What the primary allows the requests of one batch.
 #[derive(Clone, Copy, Debug)]
 pub struct Allowance {
-    /// Up to where [`Engine::growth`] may go; 0 means no limit.
+    /// The batch may add as many bytes as this is beyond [`Engine::growth`]; 0 means no limit. See also [`NO_GROWTH`](crate::NO_GROWTH).
     pub grow_to: u64,
     /// `maxmemory` is exceeded, and nothing can be evicted.
     pub is_out_of_memory: bool,
@@ -130,8 +129,8 @@ impl Engine {
         let space = &mut self.space;
         space.recorder.changes = space.uncommitted.begin(self.time_ms);
         space.recorder.steps_bytes_max = allowance.effects_bytes_max;
-        (self.time_ms, space.level, space.growth.limit) =
-            (batch.time_ms, batch.level, allowance.grow_to);
+        (self.time_ms, space.level) = (batch.time_ms, batch.level);
+        space.growth.begin_batch(allowance.grow_to);
         Execution {
             requests,
             batch,
@@ -155,12 +154,15 @@ impl Engine {
         let request = execution.at..execution.at + RECORD_HEADER_LEN + header.body_len as usize;
         let (batch, index) = (execution.batch, execution.count);
         let (changes, effects) = (self.space.recorder.changes.position(), out.effects.len());
-        self.begin_request(&batch, index, out);
+        self.begin_request(out);
+        self.space.growth.written += body.len() as u64;
         (self.space.recorder.request_bytes, self.space.recorder.matching_steps) = (body.len(), 0);
         let logged = if header.worker == WorkerId::SHARD {
             self.execute_own(&batch, index, header, body, out)
         } else {
-            self.take_turn(execution, header, body, out)
+            let excess =
+                execution.entry.as_ref().map_or(0, |it| it.len().saturating_sub(execution.at));
+            self.take_turn(excess, header, body, out)
                 .map(|body| self.execute_request(execution, header, body, out))
         };
         match logged {
@@ -218,12 +220,11 @@ impl Engine {
         self.space.uncommitted.has_everything()
     }
 
-    fn begin_request(&mut self, batch: &BatchHeader, index: u32, out: &Outcomes) {
+    fn begin_request(&mut self, out: &Outcomes) {
         hash::enter(self.cfg.hash_seed);
         let space = &mut self.space;
-        (space.recorder.is_on, space.for_valkey, space.searched) = (true, false, 0);
-        (space.growth.overdraft, space.read_scratch) = (0, self.holding.bounds.operands);
-        space.scripting.queue.look(batch.seed, index);
+        (space.recorder.is_on, space.for_valkey) = (true, false);
+        space.read_scratch = self.holding.bounds.operands;
         self.holding.begin_record(out.buf.len());
     }
 
@@ -237,45 +238,21 @@ impl Engine {
         body: &[u8],
         out: &mut Outcomes,
     ) -> Option<Logged> {
-        use RecordOp::{Command, Exec, MoveSlots, Recover, SetClock, SetLimits, Unblock};
+        use RecordOp::{Command, MoveSlots, Recover, SetClock, SetLimits, Unblock};
         if header.flags & flags::REFUSED != 0 {
             return None;
         }
-        if matches!(header.op, MoveSlots | SetClock | SetLimits | Recover | Command | Exec) {
+        if header.op == Unblock {
+            self.unblock(header.slot, WorkerId(header.tag), body, out);
+            return None;
+        }
+        if matches!(header.op, MoveSlots | SetClock | SetLimits | Recover | Command) {
             self.space.recorder.note_everything();
             self.space.recorder.is_on = false;
         }
         self.apply_own(batch, index, header, body, out);
         self.space.recorder.is_on = true;
-        (header.op != Unblock).then_some(Logged::AsItCame)
-    }
-
-    /// The body of a request that is to be executed now. Any other is answered, and leaves no trace.
-    fn take_turn<'a>(
-        &mut self,
-        execution: &Execution,
-        header: &RecordHeader,
-        body: &'a [u8],
-        out: &mut Outcomes,
-    ) -> Option<&'a [u8]> {
-        // Admission makes the lane, of which replicas would know nothing if the request were deferred.
-        let begins_lane = header.seq == 1
-            && self.lanes.next(header.slot, header.worker).is_none()
-            && !self.lanes.is_retired(header.worker)
-            && self.gate_of_slot(header.slot) == Gate::Open;
-        if !begins_lane && !self.admit(header, out) {
-            return None;
-        }
-        let body = self.pass(header, body, out)?;
-        let added_max = ENTRY_BYTES_ENOUGH.min(self.space.recorder.steps_bytes_max / 2);
-        let is_full =
-            execution.entry.as_ref().is_some_and(|it| it.len() > execution.at + added_max);
-        if is_full && crate::may_run_script(header.op, body) {
-            answer_busy(header, out);
-            return None;
-        }
-        (!self.put_off(header, body, out) && (!begins_lane || self.admit(header, out)))
-            .then_some(body)
+        Some(Logged::AsItCame)
     }
 
     /// Executes an admitted request, caches its reply and answers.
@@ -286,14 +263,14 @@ impl Engine {
         body: &[u8],
         out: &mut Outcomes,
     ) -> Logged {
-        let (RecordHeader { slot, worker, tag, .. }, taken) = (*header, self.space.growth.taken);
+        let RecordHeader { slot, worker, tag, .. } = *header;
         let place = Place {
             db: header.db,
             resp3: header.flags & flags::RESP3 != 0,
             in_exec: false,
             out_of_memory: execution.is_out_of_memory
                 || header.flags & flags::OUT_OF_MEMORY != 0
-                || !self.space.growth.take_record(body.len()),
+                || !self.has_room_for(header, body),
             no_replicas: header.flags & flags::NO_REPLICAS != 0,
             seed: execution.batch.seed,
             index: execution.count,
@@ -343,15 +320,33 @@ impl Engine {
                 reply
             }));
         }
-        self.space.scripting.queue.replied(reply.len(), true);
-        let added = self.space.memory_of(place.db) as i64 - memory as i64;
-        if logged == Logged::AsItCame {
-            self.space.growth.correct(taken, added);
-        }
-        let kept = self.to_keep(reply, (-added).max(0) as usize);
+        let kept = self.to_keep(reply, memory.saturating_sub(self.space.memory_of(place.db)));
         self.lanes.keep(slot, worker, kept);
         out.finish(worker, tag, AnswerStatus::Reply, start);
         logged
+    }
+
+    /// Whether the batch has room for a request that may add about its own length.
+    #[inline]
+    fn has_room_for(&self, header: &RecordHeader, body: &[u8]) -> bool {
+        let growth = &self.space.growth;
+        !growth.is_frozen()
+            && (body.len() <= growth.room().max(SHORT_REQUEST_BYTES_MAX)
+                || body.len() <= growth.tolerance() && may_run_script(header.op, body))
+    }
+
+    /// The error for a command that the shard lacks something for.
+    #[inline]
+    pub(super) fn refusal(&self, place: Place, args: &[&[u8]]) -> Option<&'static str> {
+        if !place.out_of_memory && !place.no_replicas {
+            return None;
+        }
+        let (command, scripting) =
+            (command::lookup(args[0], self.space.level)?, &self.space.scripting);
+        if place.out_of_memory && command.needs_memory(args, scripting) {
+            return Some(OUT_OF_MEMORY);
+        }
+        (place.no_replicas && command.writes(args, scripting)).then_some(NO_REPLICAS)
     }
 
     /// A command outside of a transaction. It may ask to wait.
@@ -452,85 +447,11 @@ impl Engine {
         }
     }
 
-    /// MULTI/EXEC: looks at the watched keys, then runs every command, however long that takes.
-    fn execute_transaction(&mut self, mut place: Place, body: &[u8], out: &mut Vec<u8>) {
-        let (start, mut reply) = (out.len(), Reply::new(out, place.resp3));
-        let Some(exec) = ExecBody::parse(body) else {
-            return reply.error("ERR Protocol error: malformed transaction");
-        };
-        let is_unchanged = exec.watches.iter().all(|&(index, version)| match index {
-            Watch::DEADLINE => self.time_ms < version,
-            _ => self.space.is_unchanged(Watch { index, version }),
-        });
-        let first = exec.commands.first();
-        if !is_unchanged || first.is_some_and(|first| self.is_overtaken(place.db, first)) {
-            return reply.null_array();
-        }
-        if let Some(text) = self.refusal_of_transaction(place, &exec) {
-            return reply.error(&format!("EXECABORT Transaction discarded because of: {text}"));
-        }
-        reply.array(exec.commands.len());
-        place.in_exec = true;
-        self.space.recorder.before = (self.space.growth.taken, self.space.memory());
-        let stops_at_error = first.is_some_and(|first| import_mark(first).is_some());
-        // Of the replies together. When it is used up the commands go on, and write no values.
-        let (mut room, mut has_failed) = (REPLY_BYTES_MAX, false);
-        for args in &exec.commands {
-            if has_failed {
-                Reply::new(out, place.resp3).error(AFTER_FAILURE);
-                continue;
-            }
-            let (before, skipped) = (out.len(), self.holding.skipped);
-            let reply = Reply::new(out, place.resp3).within(room);
-            self.execute_queued(&mut place, args, reply);
-            if self.space.recorder.aborted.is_some() {
-                return;
-            }
-            let error = out[before..].strip_prefix(b"-");
-            has_failed = stops_at_error && error.is_some() && self.writes(args);
-            let is_too_long = error.is_some_and(|text| text.starts_with(TOO_LONG.as_bytes()));
-            let len = out.len() - before + self.holding.skipped - skipped;
-            room = if is_too_long { 0 } else { room.saturating_sub(len) };
-        }
-        if room == 0 {
-            out.truncate(start);
-            Reply::new(out, place.resp3).error(TOO_LONG);
-        }
-    }
-
-    fn refusal_of_transaction(
-        &mut self,
-        place: Place,
-        exec: &ExecBody<'_>,
-    ) -> Option<&'static str> {
-        let refusal = |args: &SmallVec<_, _>| self.refusal(place, acl::split_caller(args).1);
-        exec.commands.iter().find_map(refusal).or_else(|| {
-            // Half a transaction is worse than none.
-            let has_no_room = !self.space.growth.allow_overdraft() && exec.has_script();
-            (has_no_room || self.takes_too_much(place.db, exec)).then_some(OUT_OF_MEMORY)
-        })
-    }
-
-    fn execute_queued(&mut self, place: &mut Place, args: &[&[u8]], mut reply: Reply<'_>) {
-        place.position += 1;
-        match self.selected(args) {
-            Some(Ok(db)) => {
-                place.db = db;
-                return reply.ok();
-            }
-            Some(Err(error)) => return reply.error(error),
-            None => {}
-        }
-        let args = self.space.scripting.prepare(args);
-        let Some(command) = self.find_command(args, &mut reply) else { return };
-        if self.call(*place, command, args, reply).0 == Verdict::Changed {
-            self.space.recorder.push_call(place.call(), args);
-            self.space.refund_growth();
-        }
-        self.space.note_progress();
-    }
-
-    fn find_command(&self, args: &[&[u8]], reply: &mut Reply<'_>) -> Option<&'static Registered> {
+    pub(super) fn find_command(
+        &self,
+        args: &[&[u8]],
+        reply: &mut Reply<'_>,
+    ) -> Option<&'static Registered> {
         let command = command::lookup(args[0], self.space.level);
         if command.is_none() {
             reply.error(&command::unknown(args).to_string());
@@ -539,7 +460,7 @@ impl Engine {
     }
 
     /// Runs a command. Scripts and the commands that manage them record their own steps, and count as unchanged.
-    fn call(
+    pub(super) fn call(
         &mut self,
         place: Place,
         command: &Registered,
@@ -577,7 +498,7 @@ impl Engine {
 }
 
 impl Place {
-    fn call(self) -> Call {
+    pub(super) fn call(self) -> Call {
         let seed = Rng::new(self.seed, self.index, self.position).seed();
         Call { db: self.db, resp3: self.resp3, seed }
     }

@@ -1,10 +1,13 @@
 //! Records that the shard itself puts into its log: expiry, eviction, the clock, retired workers.
 
-use super::{Engine, Place};
+use super::Engine;
 use crate::abbreviation::{Abbreviation, abbreviate};
 use crate::config::EngineLimits;
 use crate::keyspace::Clock;
 use crate::outcome::Outcomes;
+use crate::random::Rng;
+use crate::replication::effects::Call;
+use crate::reply::Reply;
 use holdfast_proto::events::EventClasses;
 use holdfast_proto::frame::{AnswerStatus, BatchHeader, EVICT_VOLATILE, RecordHeader, RecordOp};
 use holdfast_proto::ids::WorkerId;
@@ -26,12 +29,13 @@ impl Engine {
         out: &mut Outcomes,
     ) {
         match header.op {
-            // Whoever applies an audit takes the digest afterwards, and whoever applies entries heeds what is
-            // set aside.
+            // Audits and quarantines are for the node. The end of a wait is logged as effects.
             RecordOp::Tick
             | RecordOp::Audit
             | RecordOp::SetAside
             | RecordOp::Quarantine
+            | RecordOp::Unblock
+            | RecordOp::Exec
             | RecordOp::Effects => {}
             RecordOp::SetClock => {
                 if let Some(ahead_ms) = body.first_chunk::<8>() {
@@ -43,9 +47,7 @@ impl Engine {
                     self.cfg.limits = limits;
                 }
             }
-            RecordOp::Unblock => {
-                self.unblock(header.slot, WorkerId(header.tag), body, out);
-            }
+
             RecordOp::MoveSlots => {
                 let result = self.take_step(body, out);
                 out.steps.push((header.tag, result));
@@ -70,22 +72,13 @@ impl Engine {
                 self.lanes.retire_all();
                 self.space.change_all_versions();
             }
-            RecordOp::Command | RecordOp::Exec => {
-                let start = out.buf.len();
-                let place = Place {
+            RecordOp::Command => {
+                let call = Call {
                     db: header.db,
                     resp3: false,
-                    in_exec: true,
-                    out_of_memory: false,
-                    no_replicas: false,
-                    seed: batch.seed,
-                    index,
-                    position: 0,
+                    seed: Rng::new(batch.seed, index, 0).seed(),
                 };
-                if usize::from(place.db) < self.space.dbs.len() {
-                    self.execute_command(place, body, &mut out.buf);
-                }
-                out.buf.truncate(start);
+                self.apply_call(call, body, true, Reply::new(&mut Vec::new(), false));
             }
         }
     }

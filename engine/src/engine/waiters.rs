@@ -1,12 +1,12 @@
 //! Blocked commands: how they are served, and how they end otherwise.
 
 use super::{Engine, Place};
-use crate::blocking::{BlockKind, BlockRequest, WaitedKey, Waiter, WaiterName};
+use crate::blocking::{BlockKind, WaitedKey, Waiter, WaiterName};
 use crate::entry::Entry;
 use crate::keyspace::Clock;
 use crate::outcome::Outcomes;
 use crate::replication::effects::Step;
-use crate::reply::{REPLY_BYTES_MAX, Reply, TOO_LONG};
+use crate::reply::Reply;
 use crate::value::ValueRef;
 use crate::value::stream::group::Groups;
 use holdfast_proto::frame::{AnswerStatus, UnblockReason};
@@ -18,11 +18,9 @@ use std::collections::{BTreeMap, BTreeSet};
 struct Turn {
     seed: u64,
     index: u32,
-    /// Bytes of their replies. Beyond the longest reply the others get an error: any number of them may read one long entry.
+    /// Bytes of their replies, also of those that were not held.
     replied: usize,
-    /// See [`crate::blocking::Waiters::claims_left`].
-    claims_left: Option<usize>,
-    /// How often waiters were looked at, with what it is worth that they were run in vain, or went through wide entries.
+    /// How often waiters were looked at, with what it is worth that they were run in vain.
     looks: usize,
 }
 
@@ -30,11 +28,8 @@ struct Turn {
 const LOOKS_MAX: usize = 2_000_000;
 /// Of a command that is run again.
 const BYTES_PER_LOOK: usize = 32;
-/// Of a stream's node that is gone through.
-const ELEMENTS_PER_LOOK: usize = 8;
-
-/// Of all waiters that a record runs. Each may have a group of its own, in which a whole stream is pending.
-const CLAIMED_BYTES_MAX: usize = 16 << 20;
+/// Once a batch has replies of this length, waiters are left over: any number of them may read one long entry.
+const REPLY_BYTES_ENOUGH: usize = 32 << 20;
 
 /// Which waits a value can end.
 fn kind_of(value: ValueRef<'_>) -> Option<BlockKind> {
@@ -145,8 +140,7 @@ impl Engine {
         position: &mut u32,
         out: &mut Outcomes,
     ) {
-        let claims_left = Some(CLAIMED_BYTES_MAX);
-        let turn = &mut Turn { seed, index, replied: 0, claims_left, looks: 0 };
+        let turn = &mut Turn { seed, index, replied: 0, looks: 0 };
         for db in self.space.waiters.take_replaced() {
             self.serve_database(db, turn, position, out);
         }
@@ -229,12 +223,8 @@ impl Engine {
 
     /// Which waits the key can end now. A primary leaves an expired key where it is, since that would have to be logged.
     fn kind_of(&mut self, (db, key): &WaitedKey) -> Option<BlockKind> {
-        let clock = Clock {
-            now_ms: self.time_ms,
-            applied_ms: self.time_ms,
-            apply: !self.space.recorder.is_on,
-            script: false,
-        };
+        let clock =
+            Clock { now_ms: self.time_ms, applied_ms: self.time_ms, apply: false, script: false };
         kind_of(self.space.keys(*db, clock).peek(key)?)
     }
 
@@ -255,7 +245,7 @@ impl Engine {
         }
         // It would take its element, and its reply might not be held.
         let is_late = turn.looks > LOOKS_MAX;
-        if is_late || !self.space.scripting.queue.may_serve() {
+        if is_late || turn.replied.max(out.buf.len()) >= REPLY_BYTES_ENOUGH {
             self.space.waiters.leave_over(order);
             return true;
         }
@@ -274,12 +264,7 @@ impl Engine {
         };
         let (start, memory) = (out.buf.len(), self.space.memory_of(waiter.db));
         self.holding.begin_reply(start);
-        if turn.replied > REPLY_BYTES_MAX {
-            Reply::new(&mut out.buf, waiter.resp3).error(TOO_LONG);
-            self.space
-                .recorder
-                .push(Step::Unblock { waiter: waiter.name, reply: &out.buf[start..] });
-        } else if let Some(request) = self.run_again(place, &waiter, turn, out) {
+        if let Some(request) = self.execute_waiter(place, &waiter, &mut out.buf) {
             if request.look_again_ms != waiter.request.look_again_ms {
                 self.space.waiters.set_look_again(order, request.look_again_ms);
             }
@@ -287,31 +272,12 @@ impl Engine {
             turn.looks += waiter.counted() / BYTES_PER_LOOK;
             return matches!(wanted, BlockKind::Stream | BlockKind::StreamGroup);
         }
-        let len = out.buf.len() - start + self.holding.skipped;
-        turn.replied += len;
-        self.space.scripting.queue.served(len);
+        turn.replied += out.buf.len() - start + self.holding.skipped;
         self.holding.end_reply(&mut out.buf, start);
         self.space.waiters.remove(order);
         let freed = memory.saturating_sub(self.space.memory_of(waiter.db));
         self.answer_waiter(&waiter, start, freed, out);
         false
-    }
-
-    fn run_again(
-        &mut self,
-        place: Place,
-        waiter: &Waiter,
-        turn: &mut Turn,
-        out: &mut Outcomes,
-    ) -> Option<BlockRequest> {
-        if self.space.recorder.is_on {
-            return self.execute_waiter(place, waiter, &mut out.buf);
-        }
-        (self.space.waiters.claims_left, self.space.waiters.passed) = (turn.claims_left, 0);
-        let request = self.execute_command(place, &waiter.command, &mut out.buf);
-        turn.claims_left = self.space.waiters.claims_left.take();
-        turn.looks += self.space.waiters.passed / ELEMENTS_PER_LOOK;
-        request
     }
 
     /// Keeps and sends the final reply of a blocked command, which stands from `start` on, and has `freed` bytes of the data.

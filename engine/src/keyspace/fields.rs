@@ -183,7 +183,7 @@ impl Keys<'_> {
         forgotten > 0
     }
 
-    /// To be called before the fields of a hash are counted by a command that is not charged for looking at all of them.
+    /// To be called before the fields of a hash are counted by a command that does not look at all of them.
     /// Only the primary searches for due fields, so elsewhere the bounds may be far too early: a record that was quick
     /// there would take hundreds of times as long on the followers, and in each replay.
     pub(crate) fn tighten_bounds(&mut self, key: &[u8]) {
@@ -260,21 +260,15 @@ impl<'a> LiveHash<'a> {
         hash.len() - due
     }
 
-    /// Number of fields with those that are due.
-    pub(crate) fn stored_len(&self) -> usize {
-        self.hash.map_or(0, Hash::len)
-    }
-
     /// Of the fields, in any order.
     pub(crate) fn names(self) -> impl Iterator<Item = Item<'a>> {
         let fields = self.hash.into_iter().flat_map(|hash| hash.iter_dated());
         fields.filter(move |(_, _, at)| self.has(*at)).map(|(field, ..)| field)
     }
 
-    /// Fields and values in the order of [`Hash::fields`].
+    /// Fields and values, as they are stored.
     pub(crate) fn pairs(self) -> impl Iterator<Item = (Item<'a>, Item<'a>)> {
-        let by_content = self.clock.shows_content_only();
-        let fields = self.hash.into_iter().flat_map(move |hash| hash.fields(by_content));
+        let fields = self.hash.into_iter().flat_map(Hash::iter_dated);
         fields.filter(move |(_, _, at)| self.has(*at)).map(|(field, value, _)| (field, value))
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Each look-up goes through such a value from its front, which is fine for the few that commands have. A million of them, in one
 //! command or one transaction, would be taken for a record that never ends. So the value is a table until the record ends, under whatever name it has
-//! by then. That is each replica's own affair, like all encodings, and a read may do it. Scripts pay for their look-ups instead.
+//! by then. That is each replica's own affair, like all encodings, and a read may do it.
 
 use super::{Keys, Keyspace};
 use crate::config::EngineLimits;
@@ -96,9 +96,6 @@ impl Keys<'_> {
     /// To be called before about so many elements are looked up in the hash, set or sorted set of a key.
     #[inline]
     pub(crate) fn expect_lookups(&mut self, key: &[u8], count: usize) {
-        if self.clock.script {
-            return;
-        }
         self.space.lookups.count += count;
         if self.space.lookups.count > FREE {
             self.note_lookups(key, count);

@@ -18,7 +18,7 @@ use crate::command::hyperloglog::Cardinalities;
 use crate::effect::Effects;
 use crate::entry::{Deadline, Entry, EntryRef};
 use crate::evict::EvictionConfig;
-use crate::growth::{Growth, Scratch};
+use crate::growth::Growth;
 use crate::hash;
 use crate::level;
 use crate::lookahead::{prefetch, prefetch_both_ends};
@@ -26,6 +26,7 @@ use crate::memory::allocated;
 use crate::migration::{Change, Export};
 use crate::random::Rng;
 use crate::replication::{Recorder, Uncommitted};
+use crate::scratch::Scratch;
 use crate::script::Scripting;
 use crate::table::{Keyed, Table};
 use holdfast_proto::slot::{SLOT_COUNT, Slot};
@@ -47,7 +48,7 @@ pub(crate) struct Keyspace {
     /// Behaviour level of the entry that is being applied, or was applied last.
     pub(crate) level: u16,
     pub(crate) growth: Growth,
-    pub(crate) swelling: crate::swelling::Swelling,
+
     pub(crate) dbs: Vec<Db>,
     seed: u64,
     /// Bumped by each modification of a key that hashes there.
@@ -68,16 +69,9 @@ pub(crate) struct Keyspace {
     pub(crate) no_touch: bool,
     /// The client of the present command takes the cluster for Valkey.
     pub(crate) for_valkey: bool,
-    /// What the present read may hold beside its reply. Bounded only if replicas need not agree on that reply.
+    /// What the present read may hold beside its reply.
     pub(crate) read_scratch: Scratch,
-    /// See [`Keys::charge`].
-    pub(crate) charged: usize,
-    /// See [`Engine::heed`](crate::Engine::heed).
-    pub(crate) overdue: Option<std::sync::Arc<crate::Overdue>>,
-    /// See [`crate::Engine::is_torn`].
-    pub(crate) torn: bool,
-    /// Steps that the patterns of the present record or read have taken outside of scripts.
-    pub(crate) searched: usize,
+
     pub(crate) lookups: lookups::Lookups,
     /// Decides which uses count where frequencies are kept; not replicated.
     access_rng: Rng,
@@ -163,10 +157,7 @@ impl Keyspace {
             no_touch: false,
             for_valkey: false,
             read_scratch: Scratch::ANY,
-            charged: 0,
-            overdue: None,
-            torn: false,
-            searched: 0,
+
             lookups: lookups::Lookups::default(),
             access_rng: Rng::new(seed, 1, 0),
             stats: KeyStats::default(),
@@ -180,7 +171,6 @@ impl Keyspace {
             clock_ahead_ms: 0,
             level: level::LEVEL_MIN,
             growth: Growth::default(),
-            swelling: Default::default(),
         }
     }
 
@@ -209,12 +199,6 @@ impl Keyspace {
 
     pub(crate) fn seed(&self) -> u64 {
         self.seed
-    }
-
-    /// See [`level::EXECUTE_FIRST`].
-    #[inline]
-    pub(crate) fn executes_first(&self) -> bool {
-        self.level >= level::EXECUTE_FIRST
     }
 
     /// One more command of a script or transaction has ended.

@@ -75,10 +75,7 @@ impl Keyspace {
         let first = self.versions[counters.first()];
         let second = self.versions[counters.second()];
         let version = u64::from(shortened(first)) | u64::from(shortened(second)) << 32;
-        if self.executes_first() {
-            self.watches
-                .add(counters.0, WatchedKey { db, name: key.into(), since: shortened(first) });
-        }
+        self.watches.add(counters.0, WatchedKey { db, name: key.into(), since: shortened(first) });
         Watch { index: counters.0, version }
     }
 

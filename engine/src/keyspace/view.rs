@@ -6,7 +6,7 @@ use crate::error::CommandError;
 use crate::evict::Access;
 use crate::hash;
 use crate::migration::Change;
-use crate::overhead;
+
 use crate::table::Keyed;
 use crate::value::hash::Hash;
 use crate::value::list::List;
@@ -27,17 +27,8 @@ pub(crate) struct Clock {
     pub(crate) applied_ms: u64,
     /// Apply mode: expired keys are deleted.
     pub(crate) apply: bool,
-    /// A script looks.
+    /// A script looks. Only `SORT` cares: as in Redis, it orders a set then.
     pub(crate) script: bool,
-}
-
-impl Clock {
-    /// What is seen decides what is written: it must not depend on how this replica, with its own past
-    /// of restarts, happens to have stored it.
-    #[inline]
-    pub(crate) fn shows_content_only(self) -> bool {
-        self.apply && self.script
-    }
 }
 
 /// One database as a command sees it.
@@ -88,11 +79,6 @@ impl Keys<'_> {
 
     pub(crate) fn clock(&self) -> Clock {
         self.clock
-    }
-
-    /// Keys of this database, those that are due included.
-    pub(crate) fn count(&self) -> u64 {
-        self.space.dbs[usize::from(self.db)].key_count()
     }
 
     /// The whole store, for commands about databases.
@@ -217,28 +203,6 @@ impl Keys<'_> {
             }
             _ => Some(entry),
         }
-    }
-
-    /// Notes that so many elements were put in order or copied for a script in the log, which pays for it
-    /// from its budget.
-    pub(crate) fn charge(&mut self, elements: usize) {
-        if self.clock.shows_content_only() {
-            self.space.charged += elements;
-        }
-    }
-
-    /// Notes that so many bytes were read or copied for a script beside its arguments and its reply.
-    pub(crate) fn charge_bytes(&mut self, bytes: usize) {
-        const BYTES_PER_ELEMENT: usize = 64;
-        if self.clock.script {
-            self.space.charged += bytes / BYTES_PER_ELEMENT;
-        }
-    }
-
-    /// The command has taken so much [`overhead`].
-    #[inline]
-    pub(crate) fn owe(&mut self, bytes: usize) {
-        self.space.growth.owe(bytes);
     }
 
     /// The whole entry, without counting and without touching its access time.
@@ -392,7 +356,7 @@ impl Keys<'_> {
         let (config, random) = self.space.use_of_key();
         let Some(entry) = self.space.entry_to_change(self.db, slot, hash, key) else {
             let expire_at = if let NewExpiry::At(at) = expire { Some(at) } else { None };
-            self.owe(overhead::KEY);
+
             return self.insert_new_hashed(slot, hash, Entry::new_string(key, bytes, expire_at));
         };
         let old = entry.expire_at();
@@ -538,9 +502,7 @@ impl Keys<'_> {
     fn remove_quietly(&mut self, key: &[u8]) -> Access {
         let (slot, hash) = self.place(key);
         let old = self.space.remove_entry(self.db, slot, hash, key);
-        if old.is_none() {
-            self.owe(overhead::KEY);
-        }
+
         let now_s = (self.clock.now_ms / 1000) as u32;
         old.map_or_else(|| Access::NEW.at(now_s), |entry| entry.access())
     }
@@ -599,7 +561,7 @@ macro_rules! typed {
                 if self.get_mut(key).is_none() {
                     let entry = Entry::new(key, Value::$Type(Default::default()), None);
                     self.insert_new(entry);
-                    self.owe(overhead::KEY + overhead::COLLECTION);
+
                     self.notify(EventClasses::NEW, "new", key);
                 }
                 if self.space.lookups.is_wide {

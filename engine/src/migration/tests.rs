@@ -1,11 +1,9 @@
 //! Two engines, and the slot of the tag `{m}` on its way from one to the other.
 
 use super::MoveError;
-use crate::{CheckpointStep, Engine, EngineConfig, LOG_FIRST, Outcomes, Watched};
+use crate::{CheckpointStep, Engine, EngineConfig, Standalone, Watched};
 use holdfast_proto::events::EventClasses;
-use holdfast_proto::frame::{
-    AnswerStatus, BatchHeader, ReadOp, RecordHeader, RecordOp, UnblockReason,
-};
+use holdfast_proto::frame::{AnswerStatus, ReadOp, RecordHeader, RecordOp, UnblockReason};
 use holdfast_proto::ids::WorkerId;
 use holdfast_proto::migration::{SlotSet, stamp};
 use holdfast_proto::resp::encode;
@@ -27,20 +25,18 @@ fn step(action: Action) -> v1::MoveStep {
 }
 
 struct Shard {
-    engine: Engine,
-    time_ms: u64,
+    primary: Standalone,
     db: u16,
-    out: Outcomes,
 }
 
 impl Shard {
     fn new(hash_seed: u64) -> Self {
         let engine = Engine::new(EngineConfig { hash_seed, ..EngineConfig::default() });
-        Self { engine, time_ms: 1_700_000_000_000, db: 0, out: Outcomes::new() }
+        Self { primary: Standalone::new(engine, 1_700_000_000_000), db: 0 }
     }
 
     fn apply(&mut self, op: RecordOp, worker: WorkerId, slot: Slot, body: &[u8]) {
-        let seq = self.engine.lane_next(slot, worker).unwrap_or(1);
+        let seq = self.primary.engine.lane_next(slot, worker).unwrap_or(1);
         let header = RecordHeader {
             op,
             flags: 0,
@@ -53,15 +49,12 @@ impl Shard {
             tag: seq,
             body_len: 0,
         };
-        let batch =
-            BatchHeader { level: LOG_FIRST, count: 1, time_ms: self.time_ms, seed: 1, grow_to: 0 };
-        self.out.clear();
-        self.engine.apply(&batch, 0, &header, body, &mut self.out);
+        self.primary.send(header, body);
     }
 
     /// The words of all answers to the last record.
     fn answers(&self) -> String {
-        let words = self.out.iter().map(|(completion, payload)| match completion.status {
+        let words = self.primary.out.iter().map(|(completion, payload)| match completion.status {
             AnswerStatus::Reply => String::from_utf8_lossy(payload).trim().replace("\r\n", " "),
             status => format!("{status:?}"),
         });
@@ -85,12 +78,12 @@ impl Shard {
     }
 
     fn run(&mut self, command: &str) -> String {
-        self.run_at(self.engine.slots_epoch(), command)
+        self.run_at(self.primary.engine.slots_epoch(), command)
     }
 
     fn take(&mut self, step: &v1::MoveStep) -> Result<(), MoveError> {
         self.apply(RecordOp::MoveSlots, WorkerId::SHARD, Slot::default(), &step.encode_to_vec());
-        self.out.steps[0].1
+        self.primary.out.steps[0].1
     }
 
     fn settle(&mut self, slots_epoch: u64, owns: bool) {
@@ -100,11 +93,11 @@ impl Shard {
     }
 
     fn restart(&mut self) {
-        let (mut file, digest) = (Vec::new(), self.engine.digest());
-        self.engine.checkpoint_begin();
-        while self.engine.checkpoint_step(1 << 20, &mut file) == CheckpointStep::More {}
-        self.engine = Engine::load(EngineConfig::default(), &file[..]).unwrap();
-        assert_eq!(self.engine.digest(), digest);
+        let (mut file, digest) = (Vec::new(), self.primary.engine.digest());
+        self.primary.engine.checkpoint_begin();
+        while self.primary.engine.checkpoint_step(1 << 20, &mut file) == CheckpointStep::More {}
+        self.primary.engine = Engine::load(EngineConfig::default(), &file[..]).unwrap();
+        assert_eq!(self.primary.engine.digest(), digest);
     }
 }
 
@@ -142,8 +135,11 @@ impl Pair {
         let offset = self.piece.offset + self.piece.data.len() as u64;
         let fetch =
             v1::FetchPiece { offset, len_max: self.piece_len, libraries: self.target_is_new };
-        self.piece =
-            self.source.engine.export(self.source.time_ms, &step(Action::Fetch(fetch)), &fetch)?;
+        self.piece = self.source.primary.engine.export(
+            self.source.primary.time_ms,
+            &step(Action::Fetch(fetch)),
+            &fetch,
+        )?;
         self.stage()
     }
 
@@ -179,9 +175,9 @@ fn what_is_staged_is_counted_until_it_is_installed() {
     pair.copy();
     pair.seal().unwrap();
     pair.target.restart();
-    assert!(pair.target.engine.staged_bytes() > 1000);
+    assert!(pair.target.primary.engine.staged_bytes() > 1000);
     pair.commit();
-    assert_eq!(pair.target.engine.staged_bytes(), 0);
+    assert_eq!(pair.target.primary.engine.staged_bytes(), 0);
 }
 
 #[test]
@@ -231,7 +227,7 @@ fn what_was_packed_under_higher_limits_stays_so_through_restarts_and_moves() {
             let (mut body, mut reply, key) = (Vec::new(), Vec::new(), format!("{{m}}{key}"));
             encode::command(&mut body, ["OBJECT", "ENCODING", &key].map(str::as_bytes).into_iter());
             let op = holdfast_proto::frame::ReadOp::Command;
-            shard.engine.read(shard.time_ms, 0, false, op, &body, &mut reply);
+            shard.primary.engine.read(shard.primary.time_ms, 0, false, op, &body, &mut reply);
             String::from_utf8(reply).unwrap()
         })
     };
@@ -254,11 +250,12 @@ fn libraries_arrive_without_being_run() {
     let mut pair = Pair::with(&[]);
     let code =
         b"#!lua name=slow\nfor i = 1, 1e5 do end redis.register_function('f', function() end)";
-    pair.source.engine.space.scripting.restore_library(code, None).unwrap();
-    pair.target.engine = Engine::new(EngineConfig { script_budget: 10_000, ..Default::default() });
+    pair.source.primary.engine.space.scripting.restore_library(code, None).unwrap();
+    pair.target.primary.engine =
+        Engine::new(EngineConfig { script_budget: 10_000, ..Default::default() });
     pair.seal().unwrap();
     pair.target.settle(1, true);
-    assert!(pair.target.engine.space.scripting.libraries.function(b"f").is_some());
+    assert!(pair.target.primary.engine.space.scripting.libraries.function(b"f").is_some());
 }
 
 #[test]
@@ -270,8 +267,8 @@ fn times_are_right_on_a_shard_whose_time_is_another() {
         "XGROUP CREATE {m}x g 0",
         "XREADGROUP GROUP g c STREAMS {m}x >",
     ]);
-    pair.source.time_ms += 4_000;
-    pair.target.time_ms = pair.source.time_ms - 3_600_000;
+    pair.source.primary.time_ms += 4_000;
+    pair.target.primary.time_ms = pair.source.primary.time_ms - 3_600_000;
     pair.target.apply(RecordOp::SetClock, WorkerId::SHARD, slot(), &3_600_000_i64.to_le_bytes());
     let questions =
         ["PTTL {m}a", "PEXPIRETIME {m}a", "HPTTL {m}h FIELDS 1 f", "XINFO STREAM {m}x FULL"];
@@ -279,22 +276,25 @@ fn times_are_right_on_a_shard_whose_time_is_another() {
     pair.seal().unwrap();
     pair.commit();
     assert_eq!(questions.map(|question| pair.target.run(question)), before);
-    assert_eq!(pair.target.engine.next_unblock_at(), Some(pair.target.time_ms + 5_000));
-    let idle = pair.target.engine.space.dbs[0]
+    assert_eq!(
+        pair.target.primary.engine.next_unblock_at(),
+        Some(pair.target.primary.time_ms + 5_000)
+    );
+    let idle = pair.target.primary.engine.space.dbs[0]
         .iter()
-        .map(|(_, entry)| entry.access().idle_s((pair.target.time_ms / 1000) as u32));
+        .map(|(_, entry)| entry.access().idle_s((pair.target.primary.time_ms / 1000) as u32));
     assert_eq!(idle.max(), Some(4));
 }
 
 #[test]
 fn a_target_whose_clock_is_behind_seals_later_or_never() {
     let mut pair = Pair::with(&["SET {m}a 1"]);
-    pair.target.time_ms -= 1;
+    pair.target.primary.time_ms -= 1;
     assert_eq!(pair.seal(), Err(MoveError::Early));
-    pair.target.time_ms += 1;
+    pair.target.primary.time_ms += 1;
     assert_eq!(pair.stage(), Ok(()));
     let mut pair = Pair::with(&["SET {m}a 1"]);
-    pair.target.time_ms -= 60_000;
+    pair.target.primary.time_ms -= 60_000;
     assert_eq!(pair.carry(), Err(MoveError::Clocks));
 }
 
@@ -321,8 +321,13 @@ fn a_reader_for_a_group_hears_that_its_stream_was_evicted_while_it_was_frozen() 
     pair.source.apply(RecordOp::Evict, WorkerId::SHARD, Slot::of_key(b"{m}x"), key);
     pair.source.settle(0, true);
     assert_eq!(pair.source.answers(), "", "the step itself runs no waiter");
-    let (worker, slot, seq) =
-        pair.source.engine.due_unblocks(pair.source.time_ms, |_| true).next().unwrap();
+    let (worker, slot, seq) = pair
+        .source
+        .primary
+        .engine
+        .due_unblocks(pair.source.primary.time_ms, |_| true)
+        .next()
+        .unwrap();
     let body = [&seq.to_le_bytes()[..], &[UnblockReason::Timeout as u8]].concat();
     pair.source.apply(RecordOp::Unblock, worker, slot, &body);
     assert!(pair.source.answers().contains("-NOGROUP"), "{}", pair.source.answers());
@@ -362,21 +367,21 @@ fn no_event_tells_of_a_move_and_what_is_staged_does_not_expire() {
     let mut pair = Pair::with(&["SET {m}a 1 PX 100"]);
     let events = EventClasses::ALL.with(EventClasses::NEW).with(EventClasses::KEYEVENT);
     for shard in [&mut pair.source, &mut pair.target] {
-        shard.engine.watch(Watched { events, keys: true, ..Watched::default() });
+        shard.primary.engine.watch(Watched { events, keys: true, ..Watched::default() });
     }
     let expired = |shard: &mut Shard| {
         let mut due = Vec::new();
-        shard.engine.due_expired(shard.time_ms + 1_000, 100_000, &mut due);
+        shard.primary.engine.due_expired(shard.primary.time_ms + 1_000, 100_000, &mut due);
         due.len()
     };
     pair.seal().unwrap();
-    assert_eq!((expired(&mut pair.target), pair.target.out.effects.len()), (0, 0));
+    assert_eq!((expired(&mut pair.target), pair.target.primary.out.effects.len()), (0, 0));
     pair.source.settle(1, false);
     pair.target.settle(1, true);
-    assert_eq!([&pair.source, &pair.target].map(|shard| shard.out.effects.len()), [0, 0]);
+    assert_eq!([&pair.source, &pair.target].map(|shard| shard.primary.out.effects.len()), [0, 0]);
     assert_eq!([expired(&mut pair.source), expired(&mut pair.target)], [0, 1]);
     pair.target.run("DEL {m}a");
-    assert!(!pair.target.out.effects.is_empty(), "somebody was watching");
+    assert!(!pair.target.primary.out.effects.is_empty(), "somebody was watching");
 }
 
 #[test]
@@ -409,7 +414,7 @@ fn long_names_are_held_once_by_the_target_and_the_source() {
     (0..64).for_each(|number| pair.write(&[&format!("SET {{m}}{number}{name} {value}")]));
     pair.piece_len = 1 << 20;
     let peak = peak_of(|| pair.seal().unwrap());
-    let len = pair.target.engine.migration.import.as_ref().unwrap().len;
+    let len = pair.target.primary.engine.migration.import.as_ref().unwrap().len;
     assert!(peak < len as usize * 3 / 2, "{peak}");
     assert!(peak_of(|| pair.source.settle(1, false)) < 16 << 20);
 }
@@ -421,7 +426,7 @@ fn names_that_come_and_go_do_not_travel() {
     pair.write(&["SADD {m}brief 1", "SREM {m}brief 1", "HDEL {m}brief f"]);
     pair.write(&["SET {m}brief2 1", "DEL {m}brief2 {m}brief3"]);
     pair.seal().unwrap();
-    let stream = &pair.target.engine.migration.import.as_ref().unwrap().stream;
+    let stream = &pair.target.primary.engine.migration.import.as_ref().unwrap().stream;
     assert!(!String::from_utf8_lossy(stream).contains("brief"));
 }
 
@@ -430,12 +435,12 @@ fn only_a_target_without_slots_gets_more_than_a_few_megabytes_of_scripts() {
     for is_new in [false, true] {
         let mut pair = Pair::with(&[]);
         (pair.piece_len, pair.target_is_new) = (1 << 20, is_new);
-        let cache = &mut pair.source.engine.space.scripting.cache;
+        let cache = &mut pair.source.primary.engine.space.scripting.cache;
         let mut insert = |number: u8| cache.insert(&vec![number; 1_000_000], number < 8);
         let names: Vec<_> = (0..16).map(&mut insert).collect();
         pair.seal().unwrap();
         pair.target.settle(1, true);
-        let has = |name: &&_| pair.target.engine.space.scripting.cache.contains(name);
+        let has = |name: &&_| pair.target.primary.engine.space.scripting.cache.contains(name);
         assert_eq!(names[..8].iter().filter(has).count(), if is_new { 8 } else { 2 });
         assert!(names[8..].iter().filter(has).eq(&names[14..]), "the newest of EVAL");
     }
@@ -492,7 +497,7 @@ fn a_large_value_that_keeps_changing_travels_twice_and_is_held_once() {
     }
     let len = pair.source.run("STRLEN {m}a");
     pair.seal().unwrap();
-    let import = pair.target.engine.migration.import.as_ref().unwrap();
+    let import = pair.target.primary.engine.migration.import.as_ref().unwrap();
     assert_eq!((import.len as usize / LEN, import.stream.capacity() / LEN), (2, 0));
     assert_eq!(
         import.values().filter(|entry| entry.own_memory() + entry.accounted() >= LEN).count(),
@@ -500,8 +505,8 @@ fn a_large_value_that_keeps_changing_travels_twice_and_is_held_once() {
     );
     // What is staged is in a checkpoint's buffer once.
     let mut slice = Vec::new();
-    pair.target.engine.checkpoint_begin();
-    pair.target.engine.checkpoint_step(1, &mut slice);
+    pair.target.primary.engine.checkpoint_begin();
+    pair.target.primary.engine.checkpoint_step(1, &mut slice);
     assert_eq!(slice.capacity() / LEN, 1);
     pair.commit();
     assert_eq!(pair.target.run("STRLEN {m}a"), len);
@@ -523,11 +528,11 @@ fn small_keys_that_are_sent_again_and_again_are_held_once() {
     fill(&mut pair, "b");
     pair.write(&["DEL {m}7"]);
     pair.seal().unwrap();
-    let import = pair.target.engine.migration.import.as_ref().unwrap();
+    let import = pair.target.primary.engine.migration.import.as_ref().unwrap();
     assert_eq!((import.values().count() + 50) / 100, 1);
-    assert_eq!(pair.target.engine.staged_bytes() / 99_000, 1);
+    assert_eq!(pair.target.primary.engine.staged_bytes() / 99_000, 1);
     pair.commit();
-    assert_eq!(pair.target.engine.key_count(0), 99);
+    assert_eq!(pair.target.primary.engine.key_count(0), 99);
     assert_eq!(pair.target.run("GETRANGE {m}0 0 1"), "$2 bb");
 }
 
@@ -543,10 +548,10 @@ fn a_value_leaves_the_target_before_what_takes_its_place_arrives() {
         pair.source.take(&step(FREEZE)).unwrap();
         while !pair.piece.last {
             pair.carry().unwrap();
-            assert!(pair.target.engine.staged_bytes() < LEN * 3 / 2, "{commands:?}");
+            assert!(pair.target.primary.engine.staged_bytes() < LEN * 3 / 2, "{commands:?}");
         }
         pair.commit();
-        assert_eq!(pair.target.engine.key_count(0), commands.len() as u64);
+        assert_eq!(pair.target.primary.engine.key_count(0), commands.len() as u64);
         assert_eq!(pair.target.run("STRLEN {m}a"), ":100001");
     }
 }
@@ -567,9 +572,9 @@ fn a_staged_table_stays_one_in_a_checkpoint_though_the_limits_have_risen() {
     let members: String = (0..200).map(|number| format!(" m{number}")).collect();
     let mut pair = Pair::with(&[&format!("SADD {{m}}long{members}"), "SADD {m}short m"]);
     pair.seal().unwrap();
-    pair.target.engine.cfg.limits.set_max_listpack_entries = 256;
+    pair.target.primary.engine.cfg.limits.set_max_listpack_entries = 256;
     pair.commit();
-    assert_eq!(pair.target.engine.cfg.limits.set_max_listpack_entries, 256);
+    assert_eq!(pair.target.primary.engine.cfg.limits.set_max_listpack_entries, 256);
     assert_eq!(pair.target.run("OBJECT ENCODING {m}long"), "$9 hashtable");
     assert_eq!(pair.target.run("OBJECT ENCODING {m}short"), "$8 listpack");
 }
@@ -586,7 +591,7 @@ fn a_value_that_hops_through_the_databases_is_staged_once() {
     pair.write(&[&format!("SETRANGE {{m}}a {LEN} x")]);
     while !pair.piece.caught_up {
         pair.carry().unwrap();
-        assert!(pair.target.engine.staged_bytes() < LEN * 3 / 2);
+        assert!(pair.target.primary.engine.staged_bytes() < LEN * 3 / 2);
         // Whenever it has just begun to travel.
         let db = pair.source.db;
         if db > 0 && pair.piece.offset as usize >= usize::from(3 - db) * LEN + (1 << 20) {
@@ -596,7 +601,7 @@ fn a_value_that_hops_through_the_databases_is_staged_once() {
     }
     pair.seal().unwrap();
     pair.commit();
-    assert_eq!([0, 1, 2, 3].map(|db| pair.target.engine.key_count(db)), [2, 1, 1, 1]);
+    assert_eq!([0, 1, 2, 3].map(|db| pair.target.primary.engine.key_count(db)), [2, 1, 1, 1]);
 }
 
 #[test]
@@ -613,7 +618,7 @@ fn nothing_is_withdrawn_behind_the_end_of_the_stream() {
     let mut pair = Pair::with(&["SETRANGE {m}a 5000 x"]);
     pair.source.take(&step(FREEZE)).unwrap();
     pair.carry().unwrap();
-    let space = &mut pair.source.engine.space;
+    let space = &mut pair.source.primary.engine.space;
     space.export.as_mut().unwrap().note(0, &space.dbs[0], b"{m}a", super::Change::Altered);
     pair.seal().unwrap();
     pair.commit();
@@ -625,7 +630,14 @@ fn a_version_outlives_a_restart_but_no_write_expiry_or_move() {
     let version = |shard: &mut Shard| {
         let (mut body, mut out) = (b"*2\r\n$4\r\nMGET\r\n$3\r\n{m}\r\n".to_vec(), Vec::new());
         Trailer { reader: 0, hold_ms: 0, step: Step::Validate }.encode(&mut body);
-        shard.engine.read(shard.time_ms, 0, false, ReadOp::Snapshot, &body, &mut out);
+        shard.primary.engine.read(
+            shard.primary.time_ms,
+            0,
+            false,
+            ReadOp::Snapshot,
+            &body,
+            &mut out,
+        );
         out
     };
     let mut shard = Shard::new(1);
@@ -635,7 +647,7 @@ fn a_version_outlives_a_restart_but_no_write_expiry_or_move() {
     assert_eq!(version(&mut shard), seen[0]);
     shard.run("SET {m} 1 PX 5");
     seen.push(version(&mut shard));
-    shard.time_ms += 5;
+    shard.primary.time_ms += 5;
     assert_eq!(version(&mut shard), b"", "the log has to reach that time first");
     shard.run("SET {other} 1");
     seen.push(version(&mut shard));
@@ -670,7 +682,11 @@ fn a_restored_shard_drops_the_keys_that_a_later_rule_puts_elsewhere() {
     shard.run("MSET {m}ruled 1 {m}other 1");
     let slots = [slot()].into_iter().collect::<SlotSet>().ranges();
     let rules = format!("prefix {{m}}ruled slot {}", slot().get() + 1);
-    shard.engine.adopt_slots(&v1::ShardInfo { slots, ..Default::default() }, &rules).unwrap();
-    assert_eq!(shard.engine.key_count(0), 1);
+    shard
+        .primary
+        .engine
+        .adopt_slots(&v1::ShardInfo { slots, ..Default::default() }, &rules)
+        .unwrap();
+    assert_eq!(shard.primary.engine.key_count(0), 1);
     assert_eq!(shard.run("SETNX {m}other 2"), ":0");
 }

@@ -7,7 +7,7 @@ use super::encode::{StringWriter, length};
 use super::value::{item_number, listpack, write_item};
 use super::{Error, kind};
 use crate::config::EngineLimits;
-use crate::overhead::IN_TABLE;
+use crate::growth::IN_TABLE;
 use crate::value::hash::Hash;
 use crate::value::packed::{IntText, Item};
 use crate::value::seen::Seen;

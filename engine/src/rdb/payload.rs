@@ -11,6 +11,7 @@ use std::io::Read;
 
 /// The payload of a value. Where moments of the clock stand in it, the clock is so far ahead; where Valkey's
 /// format differs from Redis's, it may be asked for.
+#[cfg(test)]
 pub(crate) fn write(value: ValueRef<'_>, clock_ahead_ms: i64, for_valkey: bool) -> Vec<u8> {
     let mut strings = StringWriter::compressing();
     (strings.clock_ahead_ms, strings.for_valkey) = (clock_ahead_ms, for_valkey);

@@ -10,8 +10,7 @@ use super::ziplist::Ziplist;
 use super::zipmap::Zipmap;
 use super::{Error, container, fields, kind, stream};
 use crate::config::EngineLimits;
-use crate::growth::ELEMENT;
-use crate::overhead::{IN_ORDER, IN_TABLE};
+use crate::growth::{ELEMENT, IN_ORDER, IN_TABLE};
 use crate::value::hash::Hash;
 use crate::value::list::{End, List};
 use crate::value::packed::{Item, Iter, Packed};
@@ -136,12 +135,12 @@ fn write_part(
         }
         // Scans of a table that does not change visit everything exactly once.
         ValueRef::Set(set) => {
-            let next = set.scan(at, false, |member| write_item(member, strings, out));
+            let next = set.scan(at, |member| write_item(member, strings, out));
             (next != 0).then_some(next)
         }
         ValueRef::Hash(hash) => {
             let is_dated = hash.is_dated();
-            let next = hash.scan(at, false, |field, value, deadline| {
+            let next = hash.scan(at, |field, value, deadline| {
                 if is_dated {
                     return fields::write_field((field, value, deadline), strings, out);
                 }

@@ -397,9 +397,10 @@ fn a_long_element_is_unpacked_only_with_room_for_its_copy() {
 proptest! {
     /// Or a value would be refused that fits.
     #[test]
-    fn a_payload_needs_no_more_room_than_its_value_counts(value in values()) {
+    fn a_payload_needs_no_more_room_than_its_value_takes(value in values()) {
         let payload = payload::write(reference(&value), 0, false);
-        let room = crate::growth::of_copy(reference(&value), &BIG) + 1024;
+        // The elements of a packed value are counted as those of a table.
+let room = reference(&value).memory() + crate::value::PACKED_MAX * crate::growth::IN_ORDER;
         prop_assert!(payload::read_within(&payload, 0, &BIG, room).is_ok());
     }
 }

@@ -11,7 +11,7 @@ use holdfast_proto::slot::Slot;
 /// The steps of the request that is being executed, and the changes of its batch.
 #[derive(Default)]
 pub(crate) struct Recorder {
-    /// False on replicas, for reads, and for records of the log-first format.
+    /// False on followers, and for reads.
     pub(crate) is_on: bool,
     pub(crate) changes: Changes,
     /// Where the present command began.
@@ -24,8 +24,6 @@ pub(crate) struct Recorder {
     pub(crate) matching_steps: usize,
     /// The error for a request whose writes must not reach the log.
     pub(crate) aborted: Option<Vec<u8>>,
-    /// What had been counted as growth, and what was really used, when the request began.
-    pub(crate) before: (u64, usize),
 }
 
 /// What a command means for the log.
@@ -77,17 +75,21 @@ impl Recorder {
     }
 }
 
-/// Runs a command that may write. Logging it is left to the caller, who knows in which form.
+/// Runs a command that may write, within the memory limit. Logging it is left to the caller, who knows in which form.
 pub(crate) fn run_recorded(command: &Registered, ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Verdict {
-    ctx.keys.space().recorder.begin_command();
+    let db = ctx.keys.db();
+    let memory = |space: &Keyspace| if command.spans_databases { space.memory() } else { space.memory_of(db) } as i64;
+    let space = ctx.keys.space();
+    space.recorder.begin_command();
+    let (used, added) = (memory(space), space.growth.begin_command(ctx.in_exec));
     let refusal = command.refusal(ctx, args);
-    // Replicas skip these checks, whose look-ups may have deleted expired keys.
-    ctx.keys.space().record_removals();
     let is_checked = refusal.is_none();
     let result = refusal.map_or_else(|| command.perform(ctx, args), Err);
     let is_refused = !is_checked || matches!(result, Err(CommandError::Text(OUT_OF_MEMORY)));
     command.finish(ctx, result);
     let space = ctx.keys.space();
+    let measured = memory(space) - used;
+    space.growth.end_command(added, measured);
     if is_refused {
         space.record_removals();
         Verdict::Refused
@@ -109,13 +111,5 @@ impl Keyspace {
                 Step::Delete { db: changed.db, key }.write(&mut recorder.steps);
             }
         }
-        recorder.begin_command();
-    }
-
-    /// Between the commands of a script or transaction: what they overwrote or deleted may be written again.
-    pub(crate) fn refund_growth(&mut self) {
-        let now = (self.growth.taken, self.memory());
-        let (taken, used) = std::mem::replace(&mut self.recorder.before, now);
-        self.growth.correct(taken, now.1 as i64 - used as i64);
     }
 }

@@ -9,12 +9,12 @@ use super::meter::Stop;
 use super::shebang::{self, Flags};
 use super::vm::{Code, Vm};
 use crate::checkpoint::sections::write_functions;
-use crate::command::scan::Search;
 use crate::command::{Command, CommandResult, Ctx, is_option};
 use crate::config::SCRIPT_MEMORY_MAX;
 use crate::error::CommandError;
 use crate::num::int_arg;
 use crate::replication::effects::Step;
+use holdfast_proto::glob::Search;
 use holdfast_proto::{sha1, text};
 use std::sync::Arc;
 
@@ -136,8 +136,8 @@ fn run(
     check_length(ctx, source).map_err(|text| error(format!("Script not run: {text}")))?;
     let resp3 = ctx.reply.is_resp3();
     let logged = ctx.keys.clock().apply;
-    let executes_first = ctx.keys.space().executes_first();
-    let bounds = ctx.keys.space().scripting.bounds(logged, executes_first);
+
+    let bounds = ctx.keys.space().scripting.bounds(logged, true);
     let (is_metered, is_function) = (bounds.is_metered, matches!(code, Code::Function(..)));
     // Only replicas that run it too have to stop at the same instruction.
     let logged = logged && is_metered;
@@ -181,16 +181,14 @@ fn run(
         let stopped = result.as_ref().err().and_then(|failure| failure.stopped);
         let mut host = shared.host();
         host.end(ctx, stopped.is_some());
-        ctx.keys.space().torn |= logged && !on_trial && stopped == Some(Stop::Order);
+
         let scripting = &mut ctx.keys.space().scripting;
         scripting.put_off = match stopped {
             Some(_) if on_trial => !host.changes,
             Some(Stop::Work) => host.promised > 0,
             _ => false,
         };
-        if logged {
-            scripting.queue.ran(vm.used);
-        }
+
         is_aborted = stopped.is_some() && host.has_written;
         if let Some((failure, text)) = result.as_mut().err().zip(host.stopped_for) {
             failure.text = text.into();
@@ -365,7 +363,7 @@ fn list_functions(ctx: &mut Ctx<'_>, mut options: &[&[u8]]) -> CommandResult {
             return Err(error(format!("Unknown argument {option}")));
         }
     }
-    let search = Search::new(&mut ctx.keys);
+    let search = Search::of_data();
     let libraries = &ctx.keys.space().scripting.libraries;
     // Names are compared in any case, as in Redis.
     let pattern = pattern.map(<[u8]>::to_ascii_lowercase);
@@ -403,7 +401,11 @@ fn list_functions(ctx: &mut Ctx<'_>, mut options: &[&[u8]]) -> CommandResult {
             ctx.reply.bulk(&library.code);
         }
     }
-    search.end(&mut ctx.keys)
+    if search.is_given_up() {
+        Err(CommandError::Text(holdfast_proto::glob::TOO_SLOW))
+    } else {
+        Ok(())
+    }
 }
 
 fn function_stats(ctx: &mut Ctx<'_>) {

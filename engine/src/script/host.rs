@@ -6,7 +6,7 @@ use super::library;
 use super::meter::{Meter, Stop};
 use super::shebang::Flags;
 use super::vm::{Bounds, Raised};
-use crate::command::{self, Ctx, cost};
+use crate::command::{self, Ctx};
 use crate::config::EngineLimits;
 use crate::engine::NO_REPLICAS;
 use crate::growth::OUT_OF_MEMORY;
@@ -223,9 +223,7 @@ impl Host {
         });
         self.no_replicas = space.scripting.no_replicas;
         self.caller = space.scripting.caller.take();
-        if space.recorder.is_on {
-            space.recorder.before = (space.growth.taken, space.memory());
-        }
+
         self.space = Some(std::mem::replace(space, Keyspace::absent()));
     }
 
@@ -250,7 +248,7 @@ impl Host {
         self.charged = 0;
         let spec = self.admit(args, meter).inspect_err(|_| self.note_denial(args, meter))?;
         if let Some(space) = self.space.as_mut().filter(|_| self.clock.apply && spec.is_write())
-            && !space.growth.allow_overdraft()
+            && space.growth.is_frozen()
             // One with `allow-oom` may still make room.
             && self.out_of_memory
         {
@@ -298,52 +296,7 @@ impl Host {
             let name = spec.name.replace('|', " ").to_ascii_uppercase();
             return Err(refused(&format!("{name} is not available in scripts")));
         };
-        if !self.is_metered {
-            return self.execute_unmetered(command, spec, args, meter);
-        }
-        let clock = self.clock;
-        let rng = Rng::new(self.rng.next(), 0, 0);
-        let Some(space) = &mut self.space else {
-            return Err(refused("no command can be executed now"));
-        };
-        if clock.apply {
-            space.look_at_swelling();
-            if space.torn {
-                // Nobody gets its answer.
-                let _ = meter.run_out();
-                return Err(refused("script stopped"));
-            }
-        }
-        let adds = clock.apply && spec.flags.has(flag::DENYOOM);
-        if adds && !space.growth.take(args.iter().map(|arg| arg.len()).sum()) {
-            return Err(OUT_OF_MEMORY.into());
-        }
-        let mut keys = space.keys(self.db, clock);
-        let of_shape = cost::of_shape(&mut keys, spec, args)
-            + cost::of_packed(&mut keys, spec, args, &self.limits)
-            + cost::of_lookups(&mut keys, spec, args, &self.limits);
-        if meter.charge(cost::of(&mut keys, spec, args) + of_shape).is_err() {
-            return Err(refused("script stopped"));
-        }
-        let room = self.limits.script_memory_max;
-        let mut ctx = Ctx {
-            keys,
-            reply: Reply::new(&mut self.reply, self.resp3).within(room).held_until(room),
-            rng,
-            limits: &self.limits,
-            in_exec: true,
-            out_of_memory: false,
-            blocked: None,
-        };
-        command.run(&mut ctx, args);
-        self.saw_due |= ctx.keys.saw_due();
-        self.charged = std::mem::take(&mut ctx.keys.space().charged);
-        if self.reply.get(1..).is_some_and(|it| it.starts_with(TOO_LONG.as_bytes())) {
-            meter.overflow();
-        }
-        // If that was too much, the caller is told by its own charge.
-        let _ = meter.charge(cost::of_reply(spec, args, &self.reply));
-        Ok(())
+        self.execute_unmetered(command, spec, args, meter)
     }
 
     /// Runs a command that no replica will see, unless it is recorded.
@@ -361,11 +314,7 @@ impl Host {
         let apply = self.clock.apply && !command.is_readonly(args);
         let clock = Clock { apply, script: spec.name == "sort", ..self.clock };
         let call = Call { db: self.db, resp3: self.resp3, seed: self.rng.next() };
-        space.searched = 0;
-        let adds = apply && spec.flags.has(flag::DENYOOM);
-        if adds && !space.growth.take(args.iter().map(|arg| arg.len()).sum()) {
-            return Err(self.run_out_of_memory(meter));
-        }
+
         let room = self.limits.script_memory_max;
         let mut ctx = Ctx {
             keys: space.keys(self.db, clock),
@@ -383,12 +332,11 @@ impl Host {
             Verdict::Unchanged
         };
         self.saw_due |= ctx.keys.saw_due();
-        space.charged = 0;
+
         space.note_progress();
         if verdict == Verdict::Changed {
             self.has_written |= spec.group != table::Group::Pubsub;
             space.recorder.push_call(call, args);
-            space.refund_growth();
         }
         let is_killed = space.scripting.busy.as_ref().is_some_and(|busy| busy.is_killed());
         let is_error =
@@ -409,7 +357,7 @@ impl Host {
     /// Redis never refuses memory to a script that has written, so such a one is stopped as a whole. Returns the error
     /// for any other, and for one with `allow-oom` on a shard that may not grow at all: what it deletes must stay deleted.
     fn run_out_of_memory(&mut self, meter: &Meter) -> Vec<u8> {
-        let may_grow = self.space.as_ref().is_some_and(|it| it.growth.limit != crate::NO_GROWTH);
+        let may_grow = self.space.as_ref().is_some_and(|it| !it.growth.is_frozen());
         if self.has_written && may_grow {
             self.stopped_for = Some(ADDS_TOO_MUCH);
             meter.overflow();

@@ -37,7 +37,7 @@ mod meter;
 mod msgpack;
 mod number;
 mod pattern;
-mod queue;
+
 mod shebang;
 mod strings;
 mod structs;
@@ -58,7 +58,7 @@ pub(crate) use cache::Cache;
 pub use kept::{CodeRoom, InterpreterBounds};
 pub(crate) use library::{Function, Libraries, lengths_in_dump};
 use meter::Meter;
-use queue::Queue;
+
 use trial::{FIRST, Turns};
 pub use trial::{Lender, Lent, Trial};
 use vm::Bounds;
@@ -148,7 +148,7 @@ pub(crate) struct Scripting {
     pub(crate) put_off: bool,
     /// Of the script that goes on trial now.
     turns: Option<Box<Turns>>,
-    pub(crate) queue: Queue,
+
     /// Of the interpreters' hashes.
     seed: u64,
     /// Who is told what runs.
@@ -182,7 +182,7 @@ impl Scripting {
             whole: false,
             put_off: false,
             turns: None,
-            queue: Queue::new(budget),
+
             seed,
             busy: None,
             vm: None,
@@ -232,7 +232,7 @@ impl Scripting {
             let (budget, busy) = (UNMETERED, self.busy.clone());
             return Bounds { budget, promised: 0, busy, turns: None, is_metered: false };
         }
-        let used = if logged { self.queue.of_record } else { 0 };
+        let used = 0;
         let (budget, turns) = (self.budget.saturating_sub(used), self.turns.take());
         let busy = turns.as_ref().map_or_else(|| self.busy.clone(), |turns| Some(turns.busy()));
         let is_tried = logged && !self.whole;

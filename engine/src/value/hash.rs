@@ -4,12 +4,12 @@
 //! whoever reads looks whether it is due ([`crate::keyspace::LiveHash`]). Hashes without such fields have no
 //! room for it.
 
+use super::Aggregate;
 use super::bounds::{Bounds, NEVER};
 use super::packed::{Item, Packed};
 use super::pick;
 use super::record::Field;
 use super::seen::Seen;
-use super::{Aggregate, PACKED_MAX};
 use crate::abbreviation::Abbreviation;
 use crate::config::EngineLimits;
 use crate::digest::Digest;
@@ -268,40 +268,21 @@ impl Hash {
         packed.chain(table)
     }
 
-    /// What [`Hash::iter_dated`] has as it is stored or, `by_content`, in an order that is the same for any
-    /// encoding and layout: integers first.
-    pub(crate) fn fields(
-        &self,
-        by_content: bool,
-    ) -> impl Iterator<Item = (Item<'_>, Item<'_>, Option<u64>)> {
-        let mut sorted = Vec::new();
-        if by_content {
-            sorted
-                .extend(self.iter_dated().map(|(field, value, at)| (field.canonical(), value, at)));
-        }
-        sorted.sort_unstable_by_key(|&(field, ..)| field);
-        let stored = (!by_content).then(|| self.iter_dated());
-        sorted.into_iter().chain(stored.into_iter().flatten())
-    }
-
-    /// One step of HSCAN: visits some fields, returns the next cursor. See [`Table::scan`] and
-    /// [`Hash::fields`].
+    /// One step of HSCAN: visits some fields, returns the next cursor. See [`Table::scan`].
     pub(crate) fn scan<'t>(
         &'t self,
         cursor: u64,
-        by_content: bool,
+
         mut visit: impl FnMut(Item<'t>, Item<'t>, Option<u64>),
     ) -> u64 {
         let visit_entry = |entry: &'t Field| {
             visit(Item::Bytes(entry.key()), Item::Bytes(entry.value()), entry.deadline());
         };
         match &self.0 {
-            Repr::Table(fields) if !by_content => fields.table.scan(cursor, visit_entry),
-            Repr::Table(fields) if self.len() > PACKED_MAX => {
-                fields.table.scan_by_content(cursor, visit_entry)
-            }
+            Repr::Table(fields) => fields.table.scan(cursor, visit_entry),
+
             _ => {
-                self.fields(by_content).for_each(|(field, value, at)| visit(field, value, at));
+                self.iter_dated().for_each(|(field, value, at)| visit(field, value, at));
                 0
             }
         }
@@ -382,15 +363,6 @@ impl Hash {
             Repr::Packed(_) => false,
             Repr::Dated(_) => true,
             Repr::Table(fields) => fields.deadlines.is_some(),
-        }
-    }
-
-    /// Whether fields have deadlines: unlike [`Hash::is_dated`] the same on all replicas.
-    pub(crate) fn has_deadlines(&self) -> bool {
-        match &self.0 {
-            Repr::Packed(_) => false,
-            Repr::Dated(dated) => dated.deadlines.iter().any(|&at| at != NEVER),
-            Repr::Table(fields) => fields.deadlines.as_ref().is_some_and(|it| it.count > 0),
         }
     }
 

@@ -199,10 +199,11 @@ impl ValueRef<'_> {
         })
     }
 
-    /// Bytes of the value outside the key's own allocation, aggregates only.
-    pub(crate) fn aggregate_memory(&self) -> usize {
+    /// Bytes of a string, or of what a collection has allocated beside itself.
+    pub(crate) fn memory(&self) -> usize {
         match self {
-            Self::Int(_) | Self::Str(_) => 0,
+            Self::Int(_) => 0,
+            Self::Str(bytes) => bytes.len(),
             Self::List(list) => list.memory(),
             Self::Set(set) => set.memory(),
             Self::ZSet(zset) => zset.memory(),

@@ -1,12 +1,12 @@
 //! The set type: sorted integers or packed members while it is small, then a table with one
 //! allocation per member.
 
+use super::Aggregate;
 use super::intset::IntSet;
 use super::packed::{Item, Packed};
 use super::pick::{self, Candidates};
 use super::record::Member;
 use super::seen::Seen;
-use super::{Aggregate, PACKED_MAX};
 use crate::config::EngineLimits;
 use crate::digest::Digest;
 use crate::memory::allocated;
@@ -182,33 +182,15 @@ impl Set {
         ints.chain(packed).chain(table.map(|member| Item::Bytes(member.key())))
     }
 
-    /// Members as they are stored or, `by_content`, in an order that is the same for any encoding and
-    /// layout: integers first.
-    pub(crate) fn members(&self, by_content: bool) -> impl Iterator<Item = Item<'_>> {
-        let mut sorted: Vec<_> =
-            if by_content { self.iter().map(Item::canonical).collect() } else { Vec::new() };
-        sorted.sort_unstable();
-        let stored = (!by_content).then(|| self.iter());
-        sorted.into_iter().chain(stored.into_iter().flatten())
-    }
-
-    /// One step of SSCAN: visits some members, returns the next cursor. See [`Table::scan`] and
-    /// [`Set::members`].
-    pub(crate) fn scan<'t>(
-        &'t self,
-        cursor: u64,
-        by_content: bool,
-        mut visit: impl FnMut(Item<'t>),
-    ) -> u64 {
+    /// One step of SSCAN: visits some members, returns the next cursor. See [`Table::scan`].
+    pub(crate) fn scan<'t>(&'t self, cursor: u64, mut visit: impl FnMut(Item<'t>)) -> u64 {
         match &self.0 {
-            Repr::Table(members) if !by_content => {
+            Repr::Table(members) => {
                 members.table.scan(cursor, |member| visit(Item::Bytes(member.key())))
             }
-            Repr::Table(members) if self.len() > PACKED_MAX => {
-                members.table.scan_by_content(cursor, |member| visit(Item::Bytes(member.key())))
-            }
+
             _ => {
-                self.members(by_content).for_each(visit);
+                self.iter().for_each(visit);
                 0
             }
         }

@@ -5,10 +5,10 @@
 //! never NaN, and minus zero is stored as zero: Redis's small encoding loses its sign and its big
 //! one keeps it, and here the encoding must not show.
 
+use super::Aggregate;
 use super::ordered::Ordered;
 use super::packed::{IntText, Item, Packed};
 use super::record::{Scored, ScoredPointer};
-use super::{Aggregate, PACKED_MAX};
 use crate::config::EngineLimits;
 use crate::digest::Digest;
 use crate::memory::allocated;
@@ -324,20 +324,13 @@ impl ZSet {
     }
 
     /// One step of ZSCAN: visits some members, returns the next cursor. See [`Table::scan`].
-    /// `by_content`: in steps and an order that are the same for any encoding and layout.
-    pub(crate) fn scan<'t>(
-        &'t self,
-        cursor: u64,
-        by_content: bool,
-        mut visit: impl FnMut(Item<'t>, f64),
-    ) -> u64 {
+
+    pub(crate) fn scan<'t>(&'t self, cursor: u64, mut visit: impl FnMut(Item<'t>, f64)) -> u64 {
         match &self.0 {
-            Repr::Big(big) if !by_content => {
+            Repr::Big(big) => {
                 big.table.scan(cursor, |element| visit(Item::Bytes(element.key()), element.score()))
             }
-            Repr::Big(big) if self.len() > PACKED_MAX => {
-                big.table.scan_by_content(cursor, |one| visit(Item::Bytes(one.key()), one.score()))
-            }
+
             _ => {
                 self.visit(0..self.len(), false, visit);
                 0

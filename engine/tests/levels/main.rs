@@ -62,7 +62,7 @@ impl Replica {
         let mut rest = bytes::Bytes::copy_from_slice(&entry[BATCH_HEADER_LEN..]);
         for position in 0..batch.count {
             let (header, body) = split_record(&mut rest).unwrap();
-            self.engine.apply(&batch, position, &header, &body, &mut self.out);
+            self.engine.apply(&batch, position, &header, &body, &mut self.out).unwrap();
             if header.op == RecordOp::Audit {
                 self.answered(&self.engine.audit(AuditPosition::default(), 500).0.clone());
             }

@@ -603,7 +603,7 @@ fn a_script_that_only_reads_can_be_killed() {
 
 /// What one entry of the log answers to these scripts, each in a lane of its own.
 fn entry(engine: &mut Engine, seq: u64, scripts: &[&str]) -> Vec<AnswerStatus> {
-    let (level, count) = (holdfast_engine::LOG_FIRST, scripts.len() as u32);
+    let (level, count) = (holdfast_engine::LEVEL, scripts.len() as u32);
     let batch = BatchHeader { level, count, time_ms: TIME_MS, seed: 1, grow_to: 0 };
     let mut out = Outcomes::new();
     for (index, script) in (0..).zip(scripts) {
@@ -621,7 +621,7 @@ fn entry(engine: &mut Engine, seq: u64, scripts: &[&str]) -> Vec<AnswerStatus> {
             tag: 0,
             body_len: body.len() as u32,
         };
-        engine.apply(&batch, index, &header, &body, &mut out);
+        engine.apply(&batch, index, &header, &body, &mut out).unwrap();
     }
     out.iter().map(|(completion, _)| completion.status).collect()
 }

@@ -52,7 +52,7 @@ impl Logged {
             resp3: false,
             frame_flags: 0,
             user: None,
-            level: holdfast_engine::LOG_FIRST,
+            level: holdfast_engine::LEVEL,
             seq,
         }
     }
@@ -88,12 +88,12 @@ impl Logged {
             grow_to: 0,
         };
         let mut out = Outcomes::new();
-        self.engine.apply(&batch, 0, &header, &body, &mut out);
+        self.engine.apply(&batch, 0, &header, &body, &mut out).unwrap();
         if out.iter().any(|(_, payload)| payload == RUNS_LONG) {
             // As after a trial.
             header.flags |= flags::LONG;
             out.clear();
-            self.engine.apply(&batch, 0, &header, &body, &mut out);
+            self.engine.apply(&batch, 0, &header, &body, &mut out).unwrap();
         }
         let (completion, payload) = out.iter().next().expect("a record is answered");
         assert_eq!(completion.status, AnswerStatus::Reply);

@@ -315,10 +315,10 @@ impl Executor {
             tag: 0,
             body_len: body.len() as u32,
         };
-        let (level, time_ms) = (self.engine.level(), self.engine.time_ms());
+        let (level, time_ms) = (self.engine.level().max(EXECUTE_FIRST), self.engine.time_ms());
         let batch =
             holdfast_proto::frame::BatchHeader { level, count: 1, time_ms, seed: 0, grow_to: 0 };
-        self.engine.apply(&batch, 0, &header, &body, &mut self.outcomes);
+        self.engine.apply(&batch, 0, &header, &body, &mut self.outcomes).expect("a known level");
         self.outcomes.clear();
     }
 
@@ -552,7 +552,8 @@ impl Executor {
                 }
                 surges::count(|| {
                     self.engine.apply(&batch, number, &header, body, &mut self.outcomes)
-                });
+                })
+                .expect("its format version was checked");
             }
             self.deliver_nested_calls(header.worker);
             if !self.outcomes.effects.is_empty() {
