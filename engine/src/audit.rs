@@ -11,12 +11,6 @@ use crate::engine::Engine;
 use crate::entry::{Deadline, Entry};
 use crate::hash;
 use crate::table::Keyed;
-use crate::value::ValueRef;
-
-/// Of a value that is larger only the length is looked at: a part of it could not be told apart from the rest
-/// without its layout, and all of it would hold everybody up. Elements, or bytes of a string.
-const ELEMENTS_MAX: usize = 20_000;
-const STRING_MAX: usize = 4 << 20;
 
 /// Where the next part begins.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -96,17 +90,7 @@ pub(crate) fn digest_entry(digest: &mut Digest, entry: &Entry, briefly: bool) ->
     digest.bytes(entry.key());
     digest.number(entry.expire_at().map_or(u64::MAX, Deadline::to_raw));
     let value = entry.value();
-    let (len, large) = match value {
-        ValueRef::Int(_) => (1, false),
-        ValueRef::Str(bytes) => (1 + bytes.len() / 1024, bytes.len() > STRING_MAX),
-        ValueRef::Stream(stream) => {
-            (stream.log.len() as usize, stream.log.len() as usize > ELEMENTS_MAX)
-        }
-        _ => {
-            let len = value.aggregate_len().unwrap_or(0);
-            (len, len > ELEMENTS_MAX)
-        }
-    };
+    let (len, large) = value.audit_weight();
     if briefly && large {
         digest.number(len as u64);
         return 1;

@@ -28,8 +28,7 @@ use std::slice;
 /// Strings up to this length are stored in the key's allocation. Above, moving them when the entry
 /// is replaced (a first EXPIRE, a RENAME) would cost more than the second allocation.
 const EMBED_LEN_MAX: usize = 4096;
-/// Longest string whose encoding Redis calls `embstr`.
-const EMBSTR_LEN_MAX: usize = 44;
+
 /// Value of the expiry field for "never".
 const NEVER: u64 = u64::MAX;
 
@@ -269,17 +268,8 @@ impl Entry {
 
     /// The name that OBJECT ENCODING shows.
     pub(crate) fn encoding(&self) -> &'static str {
-        use crate::value::Aggregate;
-        match (self.kind(), self.value()) {
-            (Kind::Embedded, ValueRef::Str(bytes)) if bytes.len() <= EMBSTR_LEN_MAX => "embstr",
-            (_, ValueRef::Int(_)) => "int",
-            (_, ValueRef::Str(_)) => "raw",
-            (_, ValueRef::List(list)) => list.encoding(),
-            (_, ValueRef::Set(set)) => set.encoding(),
-            (_, ValueRef::ZSet(zset)) => zset.encoding(),
-            (_, ValueRef::Hash(hash)) => hash.encoding(),
-            (_, ValueRef::Stream(stream)) => stream.encoding(),
-        }
+        // A string that can grow is raw, however short.
+        if self.kind() == Kind::Raw { "raw" } else { self.value().encoding() }
     }
 
     #[inline]
@@ -384,15 +374,12 @@ impl Entry {
     }
 
     fn value_memory(&self) -> usize {
-        match (self.kind(), self.value()) {
-            (Kind::Raw, _) => {
-                // SAFETY: as in `value`.
-                let raw = unsafe { &(*self.payload().cast::<Box<Raw>>()).0 };
-                allocated(size_of::<Raw>()) + allocated(raw.capacity())
-            }
-            (Kind::Stream, value) => allocated(size_of::<Stream>()) + value.memory(),
-            (_, value) => value.memory(),
+        if self.kind() != Kind::Raw {
+            return self.value().memory();
         }
+        // SAFETY: as in `value`.
+        let raw = unsafe { &(*self.payload().cast::<Box<Raw>>()).0 };
+        allocated(size_of::<Raw>()) + allocated(raw.capacity())
     }
 
     /// Moves everything to a new allocation that has an expiry.

@@ -42,6 +42,7 @@ use crate::lane::Lanes;
 use crate::rdb::encode::{self, StringWriter};
 use crate::rdb::{self, opcode};
 use crate::table::Keyed;
+use crate::value::Packing;
 use crate::value::room::Growable;
 use holdfast_proto::slot::Slot;
 use outlet::LOOK_EVERY_BYTES;
@@ -119,8 +120,7 @@ impl Large {
 /// Whether it is written in parts: by its elements, or by their length.
 fn is_large(entry: &Entry) -> bool {
     let value = entry.value();
-    rdb::value::is_large(value)
-        || (entry.accounted() > LOOK_EVERY_BYTES && rdb::value::has_parts(value))
+    value.is_large() || (entry.accounted() > LOOK_EVERY_BYTES && value.has_parts())
 }
 
 const OPEN_IS_THERE: &str = "an open value is written out before its entry goes";
@@ -388,10 +388,10 @@ impl Checkpoint {
         self.write_key(origin, entry);
         let out = if self.open.is_some() { &mut self.aside } else { &mut self.pending };
         if is_large(entry) {
-            rdb::value::write_head(value, &self.strings, out);
+            value.encode_head(&self.strings, out);
             rdb::value::write_parts(value, 0, usize::MAX, &mut self.strings, out);
         } else {
-            rdb::value::write(value, &mut self.strings, out);
+            value.encode(&mut self.strings, out);
         }
         self.strings.spill.is_aside = false;
         self.done_with(entry);
@@ -413,7 +413,7 @@ impl Checkpoint {
                 out.extend_from_slice(&MOMENT);
             }
         }
-        if rdb::value::is_hidden_table(entry.value()) {
+        if entry.value().rdb_kind_hides_packing() && entry.value().packing() == Packing::Table {
             out.extend_from_slice(&TABLE);
         }
         match entry.growable() {
@@ -421,7 +421,7 @@ impl Checkpoint {
             Some(Growable::WithRoom) => out.extend_from_slice(&WITH_ROOM),
             None => {}
         }
-        out.push(rdb::value::kind_of(entry.value()));
+        out.push(entry.value().rdb_kind());
         self.strings.string(entry.key(), out);
     }
 
@@ -437,7 +437,7 @@ impl Checkpoint {
             return;
         }
         self.write_key(self.origins[large.db], entry);
-        rdb::value::write_head(entry.value(), &self.strings, &mut self.pending);
+        entry.value().encode_head(&self.strings, &mut self.pending);
         self.open = Some((large, 0));
         // What goes aside names its database anew.
         self.selected = None;

@@ -13,7 +13,7 @@ use crate::reply::Reply;
 use crate::scratch::{PickScratch, Scratch};
 use crate::value::packed::{IntText, Item};
 use crate::value::set::Set;
-use crate::value::{Aggregate, Value, ValueMut};
+use crate::value::{DataType, Value};
 use holdfast_proto::events::EventClasses;
 
 pub(super) const COMMANDS: &[Command] = &[
@@ -416,7 +416,7 @@ fn union(ctx: &mut Ctx<'_>, keys: &[&[u8]], mut scratch: Scratch) -> Result<Set,
         }
         added += set.len();
         if added > LOOKUPS_MAX && union.as_ints().is_none() {
-            ValueMut::Set(&mut union).unpack();
+            union.unpack();
         }
         for member in set.iter() {
             if union.add(member.bytes(&mut IntText::new()), ctx.limits) && !scratch.take(member) {

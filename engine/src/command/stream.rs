@@ -6,7 +6,7 @@ use crate::digest::Digest;
 use crate::error::CommandError;
 use crate::num::{int_arg, parse_i64};
 use crate::reply::Reply;
-use crate::value::Aggregate;
+
 use crate::value::stream::log::{NewId, Trim, TrimUntil};
 use crate::value::stream::node::Entry;
 use crate::value::stream::{References, Stream, StreamId};
@@ -514,7 +514,7 @@ fn xcfgset(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
 // ---- reading -------------------------------------------------------------------------------------
 
 fn xlen(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
-    let len = ctx.keys.stream(args[1])?.map_or(0, Aggregate::len);
+    let len = ctx.keys.stream(args[1])?.map_or(0, |stream| stream.log.len() as usize);
     ctx.reply.count(len);
     Ok(())
 }

@@ -272,7 +272,7 @@ impl Source<'_> {
     }
 
     fn memory(&self) -> usize {
-        use crate::value::Aggregate as _;
+        use crate::value::DataType as _;
         match self {
             Self::Missing => 0,
             Self::Set(set) => set.memory(),

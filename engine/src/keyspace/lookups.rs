@@ -7,7 +7,7 @@
 use super::{Keys, Keyspace};
 use crate::config::EngineLimits;
 use crate::entry::Entry;
-use crate::value::{PACKED_LOOKUPS_MAX, PACKED_MAX, Value, ValueRef};
+use crate::value::{PACKED_LOOKUPS_MAX, PACKED_MAX, Packing, Value, ValueRef};
 use holdfast_proto::slot::Slot;
 use std::collections::BTreeMap;
 
@@ -49,17 +49,10 @@ struct Extent {
 impl Extent {
     /// `None` for a table, and what never becomes one.
     fn of(value: ValueRef<'_>) -> Option<Self> {
-        let element_len = match value {
-            ValueRef::Hash(hash) if !hash.is_table() => {
-                hash.iter().map(|(field, value)| field.text_len().max(value.text_len())).max()
-            }
-            ValueRef::Set(set) if !set.is_table() => set.iter().map(|it| it.text_len()).max(),
-            ValueRef::ZSet(zset) if zset.as_packed().is_some() => {
-                zset.iter().map(|(member, _)| member.text_len()).max()
-            }
-            _ => return None,
-        };
-        Some(Self { len: value.aggregate_len()?, element_len: element_len.unwrap_or(0) })
+        let len = value
+            .aggregate_len()
+            .filter(|_| matches!(value.packing(), Packing::Packed | Packing::Sorted))?;
+        Some(Self { len, element_len: value.longest_element() })
     }
 
     fn widen(self, limits: &EngineLimits) -> EngineLimits {
@@ -113,15 +106,10 @@ impl Keys<'_> {
         let has_copied_many = self.space.lookups.copied > FREE;
         let entry = self.peek_live(key)?;
         let value = entry.value();
-        let is_table = match value {
-            ValueRef::Hash(hash) => hash.is_table(),
-            ValueRef::Set(set) => set.is_table(),
-            ValueRef::ZSet(zset) => zset.as_packed().is_none(),
-            _ => false,
-        };
-        let len = len_if_small(entry, limits).filter(|_| is_table);
+
+        let len = len_if_small(entry, limits).filter(|_| value.packing() == Packing::Table);
         if len.is_some() && has_copied_many {
-            return Some(value.made_anew(limits));
+            return Some(value.defragmented(limits));
         }
         let copy = value.to_value();
         self.space.lookups.copied += len.unwrap_or(0);
@@ -131,14 +119,8 @@ impl Keys<'_> {
     #[cold]
     fn note_lookups(&mut self, key: &[u8], count: usize) {
         self.space.lookups.is_wide = count > FREE;
-        // Integers are searched by halving.
-        let is_slow = |value: ValueRef<'_>| match value {
-            ValueRef::Hash(hash) => !hash.is_table() && hash.len() >= LEN_MIN,
-            ValueRef::Set(set) => {
-                !set.is_table() && set.as_ints().is_none() && set.len() >= LEN_MIN
-            }
-            ValueRef::ZSet(zset) => zset.as_packed().is_some() && zset.len() >= LEN_MIN,
-            _ => false,
+        let is_slow = |value: ValueRef<'_>| {
+            value.packing() == Packing::Packed && value.aggregate_len() >= Some(LEN_MIN)
         };
         let (slot, hash) = self.place(key);
         if !self.space.entry_mut(self.db, slot, hash, key).is_some_and(|it| is_slow(it.value())) {
@@ -203,7 +185,7 @@ impl Keyspace {
         // The name may have another value by now, or this one far longer elements.
         if len_if_small(entry, limits).is_some() {
             data.dated.remove(entry);
-            entry.value_mut().pack(limits);
+            entry.value_mut().defragment(limits);
             // This accounts its memory too.
             self.index_fields(db, slot, hash, key);
         }

@@ -13,7 +13,7 @@ use crate::rdb::value::Stored;
 use crate::rdb::{self, kind};
 use crate::script::{Function, Libraries};
 use crate::table::Keyed;
-use crate::value::{Value, ValueRef};
+use crate::value::Packing;
 use holdfast_proto::slot::Slot;
 
 const KEY: u8 = 1;
@@ -74,7 +74,8 @@ impl Writer {
 
     pub(super) fn key(&mut self, db: u16, entry: &Entry) {
         self.keys_memory += entry.own_memory() + entry.accounted();
-        let marks = rdb::value::is_hidden_packed(entry.value());
+        let marks =
+            entry.value().rdb_kind_hides_packing() && entry.value().packing() != Packing::Table;
         self.item(KEY, |out, strings| {
             length(db.into(), out);
             plain_string(entry.key(), out);
@@ -87,10 +88,10 @@ impl Writer {
             }
             length(entry.access().shifted(strings.clock_ahead_ms).0.into(), out);
             out.extend(marks.then_some(PACKED));
-            out.push(rdb::value::kind_of(entry.value()));
-            rdb::value::write(entry.value(), strings, out);
+            out.push(entry.value().rdb_kind());
+            entry.value().encode(strings, out);
             // The times of consumer groups are written as the shard has them.
-            if matches!(entry.value(), ValueRef::Stream(_)) {
+            if entry.value().has_shard_times() {
                 length(strings.clock_ahead_ms as u64, out);
             }
         });
@@ -218,11 +219,13 @@ fn entry(
         kind::STRING => Entry::new_string(&key, input.0.string()?, expire_at),
         kind => {
             // All replicas of the target read the same, so none is slower than its primary.
-            let mut value = rdb::value::read_own(kind, stored, &mut input.0, &cfg.limits)?;
-            if let Value::Stream(stream) = &mut value {
-                stream.shift_times(by_ms.saturating_add(input.number()? as i64));
+            let value = rdb::value::read_own(kind, stored, &mut input.0, &cfg.limits)?;
+            let mut entry = Entry::new(&key, value, expire_at);
+            if entry.value().has_shard_times() {
+                entry.value_mut().shift_times(by_ms.saturating_add(input.number()? as i64));
+                entry.account();
             }
-            Entry::new(&key, value, expire_at)
+            entry
         }
     };
     entry.set_access(access);

@@ -67,9 +67,9 @@ fn checkpoints_are_whole() {
     stream.producers.get_or_insert_default().add(b"p", b"e", StreamId::new(5, 0));
     for value in [Value::Hash(hash), Value::Stream(Box::new(stream))] {
         let entry = Entry::new(b"k", value, None);
-        let (mut out, mut strings) = (vec![value::kind_of(entry.value())], StringWriter::plain());
+        let (mut out, mut strings) = (vec![entry.value().rdb_kind()], StringWriter::plain());
         strings.string(b"k", &mut out);
-        value::write(entry.value(), &mut strings, &mut out);
+        entry.value().encode(&mut strings, &mut out);
         let read = items(&file("REDIS0012", &[&out])).unwrap();
         let [FileItem::Key(key)] = &read[..] else { panic!("{read:?}") };
         assert_eq!(key.dump(), payload::write_with(entry.value(), &mut strings));

@@ -2,7 +2,7 @@
 
 use super::encode::{self, StringWriter};
 use super::file::FileKey;
-use super::{VERSION, crc64, opcode, value};
+use super::{VERSION, crc64, opcode};
 use crate::table::Keyed;
 use std::io::{self, Write};
 
@@ -47,9 +47,9 @@ impl<W: Write> FileWriter<W> {
             out.push(opcode::EXPIRETIME_MS);
             out.extend_from_slice(&at_ms.to_le_bytes());
         }
-        out.push(value::kind_of(key.entry.value()));
+        out.push(key.entry.value().rdb_kind());
         self.strings.string(key.entry.key(), out);
-        value::write(key.entry.value(), &mut self.strings, out);
+        key.entry.value().encode(&mut self.strings, out);
         self.flush_above(BUFFER_BYTES)
     }
 

@@ -10,24 +10,24 @@
 //!
 //! In reading order: `crc64` and `lzf`, the scalars (`decode`, `encode`), the packed forms of older
 //! versions (`ziplist`, `intset`, `zipmap`; the present one, the listpack, is how the engine itself stores small
-//! collections), `value`, `fields` for hashes with deadlines, and `payload`, which is what DUMP and RESTORE carry.
+//! collections), `value` (each data type has its own forms), and `payload`, which is what DUMP and RESTORE carry.
 //! `file` and `file_writer` are for those who bring keys from one place to another without an engine.
 
 pub mod crc64;
 pub(crate) mod decode;
 pub(crate) mod encode;
-mod fields;
+
 pub(crate) mod file;
 mod file_writer;
 mod foreign;
-mod intset;
+pub(crate) mod intset;
 mod lzf;
 pub(crate) mod payload;
 mod same;
-mod stream;
+
 pub(crate) mod value;
-mod ziplist;
-mod zipmap;
+pub(crate) mod ziplist;
+pub(crate) mod zipmap;
 
 pub use file::{FileItem, FileKey, FileReader, Unsupported, count_keys};
 pub use file_writer::FileWriter;

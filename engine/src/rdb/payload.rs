@@ -37,7 +37,7 @@ pub(crate) fn write_within(
 
 /// The same, as `strings` says.
 pub(crate) fn write_with(value: ValueRef<'_>, strings: &mut StringWriter) -> Vec<u8> {
-    let kind = value::kind_of(value);
+    let kind = value.rdb_kind();
     let (kind, version) = match kind {
         // The number that means it there.
         kind::HASH_METADATA if strings.for_valkey => (kind::HASH_METADATA_PRE_GA, VERSION_VALKEY),
@@ -45,7 +45,7 @@ pub(crate) fn write_with(value: ValueRef<'_>, strings: &mut StringWriter) -> Vec
         _ => (kind, VERSION),
     };
     let mut out = vec![kind];
-    value::write(value, strings, &mut out);
+    value.encode(strings, &mut out);
     out.extend_from_slice(&version.to_le_bytes());
     let crc = crc64::update(0, &out);
     out.extend_from_slice(&crc.to_le_bytes());

@@ -1,8 +1,15 @@
 use super::super::{VERSION, crc64, payload, ziplist};
 use super::*;
 use crate::digest::Digest;
+use crate::growth::{IN_ORDER, IN_TABLE};
+use crate::rdb::container;
+use crate::rdb::encode::{double, length};
+use crate::value::hash::Hash;
+use crate::value::list::{End, List};
+use crate::value::packed::Packed;
 use crate::value::stream::group::{Group, Pending};
 use crate::value::stream::{Stream, StreamId};
+use crate::value::zset::ZSet;
 use proptest::prelude::*;
 use std::assert_matches;
 
@@ -400,7 +407,7 @@ proptest! {
     fn a_payload_needs_no_more_room_than_its_value_takes(value in values()) {
         let payload = payload::write(reference(&value), 0, false);
         // The elements of a packed value are counted as those of a table.
-let room = reference(&value).memory() + crate::value::PACKED_MAX * crate::growth::IN_ORDER;
+        let room = reference(&value).memory() + crate::value::PACKED_MAX * crate::growth::IN_ORDER;
         prop_assert!(payload::read_within(&payload, 0, &BIG, room).is_ok());
     }
 }

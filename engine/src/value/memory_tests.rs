@@ -1,7 +1,7 @@
 //! What collections cost in memory, beside what the same data costs a stock Redis 7.0 (the growth of
 //! `used_memory` per element or key, jemalloc). The numbers are printed with `--nocapture`.
 
-use super::Aggregate;
+use super::DataType;
 use super::hash::Hash;
 use super::list::{End, List};
 use super::set::Set;

@@ -1,14 +1,15 @@
 //! The types of values.
 //!
 //! A key's value is one of [`Value`]'s variants. Strings are stored inside the key's own
-//! allocation, and so are the two words of a list, set, sorted set or hash (see `entry`). These types
-//! have a module each, and all have the methods of [`Aggregate`].
+//! allocation, and so are the two words of a list, set, sorted set or hash (see `entry`). Each type is one
+//! module that implements `DataType`; the other modules are what they are built of.
 //!
 //! Tables inside values are made with `Table::new()`, which takes the hash seed of the engine that
 //! is running; nothing needs to hand it down.
 
 pub(crate) mod blob;
 pub(crate) mod bounds;
+mod data_type;
 pub mod hash;
 pub(crate) mod intset;
 pub mod list;
@@ -20,6 +21,7 @@ pub(crate) mod room;
 pub(crate) mod seen;
 pub mod set;
 pub mod stream;
+mod string;
 pub mod zset;
 
 #[cfg(test)]
@@ -27,34 +29,22 @@ mod memory_tests;
 
 use crate::config::EngineLimits;
 use crate::digest::Digest;
+use crate::rdb;
+use crate::rdb::decode::{Decoder, Source};
+use crate::rdb::encode::StringWriter;
+pub(crate) use data_type::{DataType, Packing};
 use hash::Hash;
 use holdfast_proto::parameters::PACKED_ENTRIES_MAX;
 use list::List;
 use set::Set;
 use stream::Stream;
+pub(crate) use string::StrRef;
 use zset::ZSet;
 
 /// No value with more elements than this is stored in a packed form, whatever its elements and the limits.
 pub(crate) const PACKED_MAX: usize = PACKED_ENTRIES_MAX as usize;
 /// More look-ups in a packed value take longer than to make a table of it.
 pub(crate) const PACKED_LOOKUPS_MAX: usize = 32;
-
-/// What every type other than string has. All must be cheap except `clone` and `digest`.
-pub(crate) trait Aggregate: Clone {
-    /// Elements (fields, members); a key is deleted when this is 0 after a command.
-    fn len(&self) -> usize;
-
-    /// Bytes that this value has allocated beside itself, in constant time: it is asked after every
-    /// change. Use `crate::memory::allocated` for what an allocation costs.
-    fn memory(&self) -> usize;
-
-    /// The name OBJECT ENCODING shows.
-    fn encoding(&self) -> &'static str;
-
-    /// Adds the logical value, independent of encoding and of the order in which an unordered
-    /// type happens to be stored (use `Digest::unordered`).
-    fn digest(&self, digest: &mut Digest);
-}
 
 /// A value outside the keyspace: loaded, about to be inserted, or taken out.
 #[derive(Clone, Debug)]
@@ -107,143 +97,107 @@ pub(crate) enum ValueMut<'a> {
     Stream(&'a mut Stream),
 }
 
-impl ValueMut<'_> {
-    /// Makes a hash, set or sorted set a table, however small it is.
-    pub(crate) fn unpack(&mut self) {
-        match self {
-            Self::Hash(hash) if !hash.is_table() => hash.convert(),
-            Self::Set(set) if !set.is_table() => set.become_table(),
-            Self::ZSet(zset) if zset.as_packed().is_some() => zset.unpack(),
-            _ => {}
+/// Evaluates `$body` with `$it` as a reference to the value's own [`DataType`].
+macro_rules! with_type {
+    ($value:expr, $it:ident => $body:expr) => {
+        match $value {
+            ValueRef::Int(number) => {
+                let $it = &StrRef::Int(number);
+                $body
+            }
+            ValueRef::Str(bytes) => {
+                let $it = &StrRef::Bytes(bytes);
+                $body
+            }
+            ValueRef::List($it) => $body,
+            ValueRef::Set($it) => $body,
+            ValueRef::ZSet($it) => $body,
+            ValueRef::Hash($it) => $body,
+            ValueRef::Stream($it) => $body,
         }
-    }
-
-    /// Gives a hash, set or sorted set the encoding that follows from its content.
-    pub(crate) fn pack(&mut self, limits: &EngineLimits) {
-        match self {
-            Self::Hash(hash) => **hash = hash.made_anew(limits),
-            Self::Set(set) => **set = set.made_anew(limits),
-            Self::ZSet(zset) => **zset = zset.made_anew(limits),
-            Self::Str | Self::List(_) | Self::Stream(_) => {}
-        }
-    }
+    };
 }
 
-/// A string value that may be stored as a number.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum StrRef<'a> {
-    Int(i64),
-    Bytes(&'a [u8]),
+/// Gives [`ValueRef`] these methods of [`DataType`].
+macro_rules! forward {
+    ($(fn $name:ident($($argument:ident: $Type:ty),*) $(-> $Result:ty)?;)*) => {
+        impl ValueRef<'_> {$(
+            #[doc = concat!("See [`DataType::", stringify!($name), "`].")]
+            #[inline]
+            pub(crate) fn $name(self, $($argument: $Type),*) $(-> $Result)? {
+                with_type!(self, it => DataType::$name(it, $($argument),*))
+            }
+        )*}
+    };
 }
 
-impl<'a> StrRef<'a> {
-    /// The string's bytes; a number is written into `buffer`.
-    pub(crate) fn bytes(self, buffer: &'a mut itoa::Buffer) -> &'a [u8] {
-        match self {
-            Self::Int(value) => buffer.format(value).as_bytes(),
-            Self::Bytes(bytes) => bytes,
-        }
-    }
+forward! {
+    fn aggregate_len() -> Option<usize>;
+    fn to_value() -> Value;
+    fn memory() -> usize;
+    fn encoding() -> &'static str;
+    fn digest(digest: &mut Digest);
+    fn content_digest(digest: &mut Digest);
+    fn audit_weight() -> (usize, bool);
+    fn packing() -> Packing;
+    fn longest_element() -> usize;
+    fn defragmented(limits: &EngineLimits) -> Value;
 
-    pub(crate) fn len(self) -> usize {
-        self.bytes(&mut itoa::Buffer::new()).len()
-    }
+    fn rdb_kind() -> u8;
+    fn rdb_kind_hides_packing() -> bool;
+    fn encode(strings: &mut StringWriter, out: &mut Vec<u8>);
+    fn is_large() -> bool;
+    fn has_parts() -> bool;
+    fn encode_head(strings: &StringWriter, out: &mut Vec<u8>);
+    fn encode_part(at: u64, strings: &mut StringWriter, out: &mut Vec<u8>) -> Option<u64>;
 }
 
 impl ValueRef<'_> {
     /// The name that TYPE shows.
-    pub fn type_name(&self) -> &'static str {
-        match self {
-            Self::Int(_) | Self::Str(_) => "string",
-            Self::List(_) => "list",
-            Self::Set(_) => "set",
-            Self::ZSet(_) => "zset",
-            Self::Hash(_) => "hash",
-            Self::Stream(_) => "stream",
+    pub fn type_name(self) -> &'static str {
+        fn of<T: DataType>(_: &T) -> &'static str {
+            T::NAME
         }
+        with_type!(self, it => of(it))
     }
 
-    /// A copy of the value.
-    pub fn to_value(self) -> Value {
-        match self {
-            Self::Int(value) => Value::Int(value),
-            Self::Str(bytes) => Value::Str(bytes.to_vec()),
-            Self::List(list) => Value::List(list.copy()),
-            Self::Set(set) => Value::Set(set.clone()),
-            Self::ZSet(zset) => Value::ZSet(zset.clone()),
-            Self::Hash(hash) => Value::Hash(hash.clone()),
-            Self::Stream(stream) => Value::Stream(Box::new(stream.clone())),
+    /// See [`DataType::HAS_SHARD_TIMES`].
+    pub(crate) fn has_shard_times(self) -> bool {
+        fn of<T: DataType>(_: &T) -> bool {
+            T::HAS_SHARD_TIMES
         }
+        with_type!(self, it => of(it))
+    }
+}
+
+/// As `with_type`, to change the value. Strings are passed over.
+macro_rules! with_type_mut {
+    ($value:expr, $it:ident => $body:expr) => {
+        match $value {
+            ValueMut::Str => {}
+            ValueMut::List($it) => $body,
+            ValueMut::Set($it) => $body,
+            ValueMut::ZSet($it) => $body,
+            ValueMut::Hash($it) => $body,
+            ValueMut::Stream($it) => $body,
+        }
+    };
+}
+
+impl ValueMut<'_> {
+    /// See [`DataType::unpack`].
+    pub(crate) fn unpack(self) {
+        with_type_mut!(self, it => it.unpack());
     }
 
-    /// An equal value whose encoding and order follow from its content alone.
-    pub(crate) fn made_anew(self, limits: &EngineLimits) -> Value {
-        match self {
-            Self::List(list) => Value::List(list.made_anew(limits)),
-            Self::Set(set) => Value::Set(set.made_anew(limits)),
-            Self::ZSet(zset) => Value::ZSet(zset.made_anew(limits)),
-            Self::Hash(hash) => Value::Hash(hash.made_anew(limits)),
-            // Strings have one form, and checkpoints keep the nodes of streams.
-            Self::Int(_) | Self::Str(_) | Self::Stream(_) => self.to_value(),
-        }
+    /// See [`DataType::defragment`].
+    pub(crate) fn defragment(self, limits: &EngineLimits) {
+        with_type_mut!(self, it => it.defragment(limits));
     }
 
-    /// Elements of an aggregate; `None` for strings, and for streams, which may be empty.
-    pub(crate) fn aggregate_len(&self) -> Option<usize> {
-        Some(match self {
-            Self::Int(_) | Self::Str(_) | Self::Stream(_) => return None,
-            Self::List(list) => Aggregate::len(*list),
-            Self::Set(set) => Aggregate::len(*set),
-            Self::ZSet(zset) => Aggregate::len(*zset),
-            Self::Hash(hash) => Aggregate::len(*hash),
-        })
-    }
-
-    /// Bytes of a string, or of what a collection has allocated beside itself.
-    pub(crate) fn memory(&self) -> usize {
-        match self {
-            Self::Int(_) => 0,
-            Self::Str(bytes) => bytes.len(),
-            Self::List(list) => list.memory(),
-            Self::Set(set) => set.memory(),
-            Self::ZSet(zset) => zset.memory(),
-            Self::Hash(hash) => hash.memory(),
-            Self::Stream(stream) => stream.memory(),
-        }
-    }
-
-    /// Adds type and logical value to a digest.
-    pub(crate) fn digest(&self, digest: &mut Digest) {
-        match self {
-            Self::Int(value) => {
-                digest.number(0);
-                digest.bytes(itoa::Buffer::new().format(*value).as_bytes());
-            }
-            Self::Str(bytes) => {
-                digest.number(0);
-                digest.bytes(bytes);
-            }
-            Self::List(list) => {
-                digest.number(1);
-                list.digest(digest);
-            }
-            Self::Set(set) => {
-                digest.number(2);
-                set.digest(digest);
-            }
-            Self::ZSet(zset) => {
-                digest.number(3);
-                zset.digest(digest);
-            }
-            Self::Hash(hash) => {
-                digest.number(4);
-                hash.digest(digest);
-            }
-            Self::Stream(stream) => {
-                digest.number(5);
-                stream.digest(digest);
-            }
-        }
+    /// See [`DataType::shift_times`].
+    pub(crate) fn shift_times(self, by_ms: i64) {
+        with_type_mut!(self, it => it.shift_times(by_ms));
     }
 }
 
@@ -254,5 +208,19 @@ impl Value {
             Some(value) => Self::Int(value),
             None => Self::Str(bytes.to_vec()),
         }
+    }
+
+    /// Reads a value whose type byte in RDB was `kind`; `None` if no type has that.
+    pub(crate) fn decode<S: Source>(
+        kind: u8,
+        input: &mut Decoder<S>,
+        limits: &EngineLimits,
+    ) -> Option<Result<Self, rdb::Error>> {
+        macro_rules! first_of {
+            ($($Type:ty),*) => {
+                None$(.or_else(|| <$Type>::RDB_KINDS.contains(&kind).then(|| <$Type>::decode(kind, input, limits))))*
+            };
+        }
+        first_of!(StrRef<'_>, List, Set, ZSet, Hash, Stream)
     }
 }

@@ -4,19 +4,18 @@
 //! without the names of fields that are the same as its first entry's; a new entry costs its values
 //! and about ten bytes. The nodes stand in one ring in the order of their ids.
 
+mod data_type;
 pub(crate) mod group;
 pub(crate) mod id;
 pub(crate) mod log;
 pub(crate) mod node;
 pub(crate) mod producers;
+mod rdb;
 mod released;
 
 #[cfg(test)]
 mod tests;
 
-use super::Aggregate;
-use crate::digest::Digest;
-use crate::memory::allocated;
 use group::Groups;
 pub use id::StreamId;
 use log::{Log, Trim};
@@ -44,13 +43,6 @@ pub struct Stream {
 }
 
 impl Stream {
-    /// See [`Groups::shift_times`].
-    pub(crate) fn shift_times(&mut self, by_ms: i64) {
-        if let Some(groups) = self.groups.as_mut().filter(|_| by_ms != 0) {
-            groups.shift_times(by_ms);
-        }
-    }
-
     /// What is remembered of producers; `None` while that is nothing, whoever has asked or said so (Redis 8.6 says it
     /// of every stream).
     pub(crate) fn producers(&self) -> Option<&Producers> {
@@ -134,34 +126,5 @@ impl Stream {
 
     pub(crate) fn group(&self, name: &[u8]) -> Option<&group::Group> {
         self.groups()?.get(name)
-    }
-}
-
-impl Aggregate for Stream {
-    fn len(&self) -> usize {
-        self.log.len() as usize
-    }
-
-    fn memory(&self) -> usize {
-        // None and an empty list are the same: a checkpoint does not keep the latter.
-        let groups = self.groups().filter(|groups| groups.len() > 0);
-        let groups = groups.map_or(0, |groups| allocated(size_of::<Groups>()) + groups.memory());
-        let producers = self.producers().map_or(0, Producers::memory);
-        self.log.memory() + groups + producers
-    }
-
-    fn encoding(&self) -> &'static str {
-        "stream"
-    }
-
-    fn digest(&self, digest: &mut Digest) {
-        self.log.digest(digest);
-        match self.groups() {
-            Some(groups) => groups.digest(digest),
-            None => digest.number(0),
-        }
-        if let Some(producers) = self.producers() {
-            producers.digest(digest);
-        }
     }
 }

@@ -5,6 +5,7 @@ use super::log::{Log, Trim, TrimUntil};
 use super::node::Node;
 use super::*;
 use crate::config::EngineLimits;
+use crate::value::DataType;
 use crate::value::packed::{Item, Packed};
 use proptest::prelude::*;
 use std::collections::VecDeque;

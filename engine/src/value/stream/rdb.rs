@@ -4,10 +4,10 @@
 //! something, which 7.2 takes to be when it was last seen if the file does not say. So the older form is
 //! written where the two are the same, and both versions load it; the newer one is for the rest.
 
-use super::decode::{Decoder, Source};
-use super::encode::{StringWriter, length};
-use super::{Error, kind};
 use crate::growth::{CONSUMER, GROUP, PENDING, PRODUCED, PRODUCER};
+use crate::rdb::decode::{Decoder, Source};
+use crate::rdb::encode::{StringWriter, length};
+use crate::rdb::{Error, kind};
 use crate::value::packed::Packed;
 use crate::value::stream::group::{Group, Groups, Pending};
 use crate::value::stream::log::Log;
@@ -269,8 +269,8 @@ fn read_id<S: Source>(input: &mut Decoder<S>) -> Result<StreamId, Error> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::decode::Slice;
     use super::*;
+    use crate::rdb::decode::Slice;
 
     fn group_with(consumers: &[u8]) -> Result<Group, Error> {
         // Name, last id, entries read, no pending entries.

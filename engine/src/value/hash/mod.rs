@@ -4,7 +4,9 @@
 //! whoever reads looks whether it is due ([`crate::keyspace::LiveHash`]). Hashes without such fields have no
 //! room for it.
 
-use super::Aggregate;
+mod data_type;
+mod dated_rdb;
+
 use super::bounds::{Bounds, NEVER};
 use super::packed::{Item, Packed};
 use super::pick;
@@ -12,7 +14,6 @@ use super::record::Field;
 use super::seen::Seen;
 use crate::abbreviation::Abbreviation;
 use crate::config::EngineLimits;
-use crate::digest::Digest;
 use crate::memory::allocated;
 use crate::random::Rng;
 use crate::table::{Keyed, Table};
@@ -532,46 +533,6 @@ impl Clone for Fields {
     }
 }
 
-impl Aggregate for Hash {
-    fn len(&self) -> usize {
-        self.len()
-    }
-
-    fn memory(&self) -> usize {
-        match &self.0 {
-            Repr::Packed(packed) => packed.memory(),
-            Repr::Dated(dated) => {
-                let deadlines = allocated(dated.deadlines.capacity() * size_of::<u64>());
-                allocated(size_of::<Dated>()) + dated.packed.memory() + deadlines
-            }
-            Repr::Table(fields) => {
-                let deadlines = fields.deadlines.as_ref().map_or(0, |deadlines| {
-                    allocated(size_of::<Deadlines>()) + deadlines.bounds.memory()
-                });
-                allocated(size_of::<Fields>()) + fields.table.memory() + fields.memory + deadlines
-            }
-        }
-    }
-
-    fn encoding(&self) -> &'static str {
-        match &self.0 {
-            Repr::Packed(_) => "listpack",
-            Repr::Dated(_) => "listpackex",
-            Repr::Table(_) => "hashtable",
-        }
-    }
-
-    fn digest(&self, digest: &mut Digest) {
-        digest.unordered(self.iter_dated(), |digest, (field, value, deadline)| {
-            digest.bytes(field.bytes(&mut itoa::Buffer::new()));
-            digest.bytes(value.bytes(&mut itoa::Buffer::new()));
-            if let Some(at) = deadline {
-                digest.number(at);
-            }
-        });
-    }
-}
-
 fn some(deadline_ms: u64) -> Option<u64> {
     (deadline_ms != NEVER).then_some(deadline_ms)
 }
@@ -587,5 +548,4 @@ fn find(packed: &Packed, field: &[u8]) -> Option<usize> {
 }
 
 #[cfg(test)]
-#[path = "hash_tests.rs"]
 mod tests;

@@ -5,13 +5,12 @@
 //! never NaN, and minus zero is stored as zero: Redis's small encoding loses its sign and its big
 //! one keeps it, and here the encoding must not show.
 
-use super::Aggregate;
+mod data_type;
+
 use super::ordered::Ordered;
 use super::packed::{IntText, Item, Packed};
 use super::record::{Scored, ScoredPointer};
 use crate::config::EngineLimits;
-use crate::digest::Digest;
-use crate::memory::allocated;
 use crate::num;
 use crate::table::{Keyed, Table};
 use holdfast_proto::resp::encode::{DoubleBuffer, format_double};
@@ -362,7 +361,7 @@ impl ZSet {
         low
     }
 
-    pub(super) fn unpack(&mut self) {
+    pub(super) fn become_table(&mut self) {
         self.big_mut();
     }
 
@@ -479,36 +478,6 @@ impl std::fmt::Debug for Ordered<Place> {
     }
 }
 
-impl Aggregate for ZSet {
-    fn len(&self) -> usize {
-        self.len()
-    }
-
-    fn memory(&self) -> usize {
-        match &self.0 {
-            Repr::Packed(packed) => packed.memory(),
-            Repr::Big(big) => {
-                let shared = big.table.memory() + big.order.memory();
-                allocated(size_of::<Big>()) + shared + big.memory
-            }
-        }
-    }
-
-    fn encoding(&self) -> &'static str {
-        match &self.0 {
-            Repr::Packed(_) => "listpack",
-            Repr::Big(_) => "skiplist",
-        }
-    }
-
-    fn digest(&self, digest: &mut Digest) {
-        self.visit(0..self.len(), false, |member, score| {
-            digest.bytes(member.bytes(&mut itoa::Buffer::new()));
-            digest.double(score);
-        });
-    }
-}
-
 /// The order of elements. Scores are not NaN.
 pub(crate) fn compare(score: f64, member: &[u8], other: f64, other_member: &[u8]) -> Ordering {
     score.partial_cmp(&other).unwrap_or(Ordering::Equal).then_with(|| member.cmp(other_member))
@@ -554,5 +523,4 @@ fn decode_score(item: Item<'_>) -> f64 {
 }
 
 #[cfg(test)]
-#[path = "zset_tests.rs"]
 mod tests;

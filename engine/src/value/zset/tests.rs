@@ -1,4 +1,6 @@
 use super::*;
+use crate::digest::Digest;
+use crate::value::DataType;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 

@@ -1,5 +1,7 @@
 use super::*;
+use crate::digest::Digest;
 use crate::random::Rng;
+use crate::value::DataType;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 

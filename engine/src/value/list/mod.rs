@@ -1,11 +1,10 @@
 //! The list type: one packed sequence while it is small, then a deque of them (Redis's
 //! *quicklist*), so that both ends are cheap and the middle is not far.
 
-use super::Aggregate;
-use super::packed::{IntText, Item, Packed};
+mod data_type;
+
+use super::packed::{Item, Packed};
 use crate::config::{EngineLimits, LIST_ENTRIES_MAX};
-use crate::digest::Digest;
-use crate::memory::allocated;
 use std::collections::VecDeque;
 
 /// Neighbours that are no longer than this together become one node.
@@ -54,13 +53,6 @@ impl Default for List {
 impl List {
     pub fn new() -> Self {
         Self(Repr::Packed(Packed::new()))
-    }
-
-    /// An equal list whose encoding follows from the elements alone.
-    pub(crate) fn made_anew(&self, limits: &EngineLimits) -> Self {
-        let mut list = Self::new();
-        self.iter().for_each(|item| list.push(End::Back, item.bytes(&mut IntText::new()), limits));
-        list
     }
 
     /// Number of elements.
@@ -513,37 +505,6 @@ impl DoubleEndedIterator for Packs<'_> {
 
 impl ExactSizeIterator for Packs<'_> {}
 
-impl Aggregate for List {
-    fn len(&self) -> usize {
-        self.len()
-    }
-
-    fn memory(&self) -> usize {
-        match &self.0 {
-            Repr::Packed(packed) => packed.memory(),
-            Repr::Nodes(nodes) => {
-                allocated(size_of::<Nodes>())
-                    + allocated(nodes.nodes.capacity() * size_of::<Node>())
-                    + nodes.memory
-            }
-        }
-    }
-
-    fn encoding(&self) -> &'static str {
-        match &self.0 {
-            Repr::Packed(_) => "listpack",
-            Repr::Nodes(_) => "quicklist",
-        }
-    }
-
-    fn digest(&self, digest: &mut Digest) {
-        let mut text = itoa::Buffer::new();
-        for item in self.iter() {
-            digest.bytes(item.bytes(&mut text));
-        }
-    }
-}
-
 /// Is there room for one more element?
 fn fits(packed: &Packed, bytes: &[u8], limits: &EngineLimits) -> bool {
     fits_bytes(packed, bytes, limits)
@@ -581,6 +542,7 @@ fn remove_equal(packed: &mut Packed, item: Item<'_>, limit: usize, end: End) -> 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::value::DataType;
     use proptest::prelude::*;
 
     fn texts<'a>(items: impl Iterator<Item = Item<'a>>) -> Vec<Vec<u8>> {

@@ -2,12 +2,12 @@
 //!
 //! Files hold moments of the clock, the engine the shard's time.
 
-use super::decode::{Decoder, Source};
-use super::encode::{StringWriter, length};
-use super::value::{item_number, listpack, write_item};
-use super::{Error, kind};
 use crate::config::EngineLimits;
 use crate::growth::IN_TABLE;
+use crate::rdb::decode::{Decoder, Source};
+use crate::rdb::encode::{StringWriter, length};
+use crate::rdb::value::{item_number, listpack, write_item};
+use crate::rdb::{Error, kind};
 use crate::value::hash::Hash;
 use crate::value::packed::{IntText, Item};
 use crate::value::seen::Seen;
@@ -118,6 +118,6 @@ impl Reading<'_> {
         let deadline =
             moment.map(|moment| moment.min(self.latest_ms).saturating_add_signed(-self.ahead_ms));
         let is_new = self.hash.load((field, value, deadline), &mut self.seen, self.limits);
-        if is_new { Ok(()) } else { Err(super::value::TWICE) }
+        if is_new { Ok(()) } else { Err(crate::rdb::value::TWICE) }
     }
 }

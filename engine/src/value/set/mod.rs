@@ -1,15 +1,14 @@
 //! The set type: sorted integers or packed members while it is small, then a table with one
 //! allocation per member.
 
-use super::Aggregate;
+mod data_type;
+
 use super::intset::IntSet;
 use super::packed::{Item, Packed};
 use super::pick::{self, Candidates};
 use super::record::Member;
 use super::seen::Seen;
 use crate::config::EngineLimits;
-use crate::digest::Digest;
-use crate::memory::allocated;
 use crate::num::parse_i64;
 use crate::random::Rng;
 use crate::table::{Keyed, Table};
@@ -286,36 +285,6 @@ impl Clone for Members {
     }
 }
 
-impl Aggregate for Set {
-    fn len(&self) -> usize {
-        self.len()
-    }
-
-    fn memory(&self) -> usize {
-        match &self.0 {
-            Repr::Ints(ints) => ints.memory(),
-            Repr::Packed(packed) => packed.memory(),
-            Repr::Table(members) => {
-                allocated(size_of::<Members>()) + members.table.memory() + members.memory
-            }
-        }
-    }
-
-    fn encoding(&self) -> &'static str {
-        match &self.0 {
-            Repr::Ints(_) => "intset",
-            Repr::Packed(_) => "listpack",
-            Repr::Table(_) => "hashtable",
-        }
-    }
-
-    fn digest(&self, digest: &mut Digest) {
-        digest.unordered(self.iter(), |digest, member| {
-            digest.bytes(member.bytes(&mut itoa::Buffer::new()));
-        });
-    }
-}
-
 fn find(packed: &Packed, member: &[u8]) -> Option<usize> {
     packed.find(packed.first()?, Item::of(member), 1)
 }
@@ -323,7 +292,9 @@ fn find(packed: &Packed, member: &[u8]) -> Option<usize> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::digest::Digest;
     use crate::random::Rng;
+    use crate::value::DataType;
     use proptest::prelude::*;
     use std::collections::BTreeSet;
 
