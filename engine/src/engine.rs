@@ -24,9 +24,7 @@ use crate::keyspace::{DueFields, Keyspace};
 use crate::lane::{Kept, Lanes};
 use crate::migration::Migration;
 use crate::outcome::Outcomes;
-
 use crate::random::Rng;
-
 use crate::script::BusyScript;
 use holdfast_proto::frame::flags;
 use holdfast_proto::frame::push::NestedCalls;
@@ -47,7 +45,6 @@ pub struct Engine {
     commands: u64,
     /// Random numbers of reads; not replicated.
     read_rng: Rng,
-
     /// Where the search for due keys goes on; not replicated.
     expiry_cycle: ExpiryCycle,
     /// Where commands are evaluated on values of several shards; empty between them.
@@ -127,7 +124,6 @@ impl Engine {
             time_ms: 0,
             commands: 0,
             read_rng,
-
             expiry_cycle: ExpiryCycle::default(),
             scratch: None,
             stale: None,

@@ -491,7 +491,6 @@ fn limits_of_encodings_are_replicated() {
     let mut client = Client::new();
     let limits = EngineLimits {
         hash_max_listpack_entries: 2,
-
         stream_node_max_entries: 2,
         ..EngineLimits::REDIS
     };

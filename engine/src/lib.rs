@@ -38,7 +38,6 @@ mod memory;
 mod migration;
 mod num;
 mod outcome;
-
 mod random;
 pub mod rdb;
 mod record_kinds;
@@ -50,7 +49,6 @@ mod script;
 mod server;
 mod snapshot_read;
 mod standalone;
-
 mod table;
 pub mod value;
 
@@ -69,7 +67,6 @@ pub use level::{EXECUTE_FIRST, LEVEL, LEVEL_MIN, UnsupportedLevel};
 pub use lookahead::{Coming, Lookahead, Records};
 pub use migration::{Gate, MoveError};
 pub use outcome::{Completion, Outcomes};
-
 pub use record_kinds::{may_run_script, reads_by_script, visit_loaded_code};
 pub use script::{BusyScript, CodeRoom, InterpreterBounds, Kill, Lender, Lent, Trial};
 pub use server::Server;

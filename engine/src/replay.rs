@@ -92,7 +92,6 @@ pub struct Replay {
     outcomes: Outcomes,
     /// Records that are not to be executed, by entry.
     aside: BTreeMap<LogIndex, u32>,
-
     /// It goes through moves of slots: the state will not be put together with other shards'.
     pub alone: bool,
 }
@@ -103,7 +102,6 @@ impl Replay {
             engine: unobserved(engine),
             outcomes: Outcomes::new(),
             aside: BTreeMap::new(),
-
             alone: false,
         }
     }

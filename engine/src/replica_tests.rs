@@ -48,7 +48,6 @@ fn a_replica_holds_no_more_replies_than_its_node_has_room_for() {
         let served = woken.iter().filter(|answer| answer.2.len() > value.len()).count();
         let reply = client.exec(&[], &[&["GET v"; 70][..], &["INCR n"]].concat()).remove(0).2;
         let held = client.shard.out.buf.capacity();
-
         let read = client.read(client.shard.time_ms, &format!("MGET{}", " v".repeat(70))).1;
         let errors = [reply, read].map(|it| it.starts_with("-ERR the command was executed"));
         ((client.shard.engine.digest(), woken.len()), served, errors, held)

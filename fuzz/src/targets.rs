@@ -11,7 +11,6 @@ use holdfast_proto::frame::{
 use holdfast_proto::ids::WorkerId;
 use holdfast_proto::resp::{Decoded, Decoder, Limits, ReplyScanner, encode, parse_array, reply};
 use smallvec::SmallVec;
-
 use std::fmt::Debug;
 use std::hash::{BuildHasher, Hasher};
 

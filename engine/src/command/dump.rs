@@ -5,7 +5,6 @@ use crate::entry::Deadline;
 use crate::error::CommandError;
 use crate::growth::OUT_OF_MEMORY;
 use crate::num::int_arg;
-
 use crate::rdb::{self, payload};
 use crate::value::list::End;
 use crate::value::packed::IntText;
@@ -19,7 +18,6 @@ pub(super) const COMMANDS: &[Command] =
 fn dump(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let ahead_ms = ctx.keys.clock_ahead_ms();
     let for_valkey = ctx.keys.space().for_valkey;
-
     match ctx.keys.get(args[1]) {
         Some(value) => {
             match payload::write_within(value, ahead_ms, for_valkey, ctx.reply.held_max()) {

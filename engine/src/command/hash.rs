@@ -9,7 +9,6 @@ use crate::num::{LongDouble, add_long_double, int_arg, parse_i64};
 use crate::random::Rng;
 use crate::reply::Reply;
 use crate::scratch::{PickScratch, Scratch};
-
 use crate::value::hash::Hash;
 use crate::value::packed::Item;
 use crate::value::pick::Candidates;
@@ -193,7 +192,6 @@ enum Parts {
 fn all(ctx: &mut Ctx<'_>, args: &[&[u8]], parts: Parts) -> CommandResult {
     let hash = ctx.keys.live_hash(args[1])?;
     let len = hash.len();
-
     match parts {
         Parts::Both => ctx.reply.map(len),
         Parts::Fields | Parts::Values => ctx.reply.array(len),
@@ -211,7 +209,6 @@ fn all(ctx: &mut Ctx<'_>, args: &[&[u8]], parts: Parts) -> CommandResult {
 
 fn hscan(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let cursor = cursor_arg(args[2])?;
-
     let count_max = Scratch::of(&mut ctx.keys).elements_max();
     let live = ctx.keys.live_hash(args[1])?;
     let Some(hash) = live.stored() else {
@@ -256,7 +253,6 @@ fn hrandfield(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let scratch = PickScratch::of(&mut ctx.keys);
     let hash = ctx.keys.live_hash(args[1])?;
     let len = hash.len();
-
     let Some((picks, with_values)) = picks else {
         match len {
             0 => ctx.reply.null(),

@@ -54,7 +54,6 @@ use crate::error::CommandError;
 use crate::growth::{IN_ORDER, OUT_OF_MEMORY};
 use crate::keyspace::Keys;
 use crate::num;
-
 use crate::random::Rng;
 use crate::reply::{Reply, TOO_LONG};
 use crate::script::Scripting;
@@ -66,7 +65,6 @@ mod bitfield;
 mod bitmap;
 mod collection;
 mod compare;
-
 mod database;
 mod dump;
 mod expiry;

@@ -1,9 +1,7 @@
 //! OBJECT, MEMORY and DEBUG OBJECT: what is known about a key's storage.
 
 use super::{Command, CommandResult, Ctx, is_option};
-
 use crate::error::CommandError;
-
 use crate::num::int_arg;
 use crate::rdb::{DUMP_FOOTER_LEN, payload};
 use crate::value::ValueRef;
@@ -25,12 +23,10 @@ fn object(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     }
     let now_s = (ctx.keys.now_ms() / 1000) as u32;
     let config = ctx.keys.space().eviction;
-
     let Some(entry) = ctx.keys.peek_entry(args[2]) else {
         ctx.reply.null();
         return Ok(());
     };
-
     if is_option(sub, "ENCODING") {
         ctx.reply.bulk(entry.encoding().as_bytes());
     } else if is_option(sub, "REFCOUNT") {
@@ -103,7 +99,6 @@ fn memory(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
             return Err(CommandError::Syntax);
         }
     }
-
     match ctx.keys.peek_entry(args[2]) {
         // The table's share: a bucket of 64 bytes for about five entries.
         Some(entry) => ctx.reply.count(entry.own_memory() + entry.accounted() + 64 / 5),

@@ -170,7 +170,6 @@ fn keys(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     end_search(&search)?;
     ctx.reply.array(found.len());
     found.iter().for_each(|key| ctx.reply.bulk(key));
-
     if due {
         ctx.keys.note_due();
     }

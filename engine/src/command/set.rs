@@ -128,7 +128,6 @@ fn smembers(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
 
 fn sscan(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let cursor = cursor_arg(args[2])?;
-
     let count_max = Scratch::of(&mut ctx.keys).elements_max();
     let Some(set) = ctx.keys.set(args[1])? else {
         ctx.scan_header(0, 0);
@@ -406,7 +405,6 @@ fn union(ctx: &mut Ctx<'_>, keys: &[&[u8]], mut scratch: Scratch) -> Result<Set,
     /// In a packed result, each of which goes through all of it.
     const LOOKUPS_MAX: usize = 16 * 1024;
     let small_max = ctx.limits.set_max_intset_entries.max(ctx.limits.set_max_listpack_entries);
-
     let (mut union, mut added) = (Set::new(), 0);
     for key in keys {
         let Some(set) = ctx.keys.set(key)? else { continue };

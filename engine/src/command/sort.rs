@@ -131,7 +131,6 @@ fn admit_names<'a>(
             "ERR the names that the patterns make are too long together",
         ));
     }
-
     Ok(())
 }
 
@@ -145,7 +144,6 @@ fn run(ctx: &mut Ctx<'_>, args: &[&[u8]], may_store: bool) -> CommandResult {
     let lookups = &mut Lookups { left: Some(REPLY_BYTES_MAX) };
     // A BY pattern without a star names no key: elements keep the order that they are stored in.
     let keep_order = options.by.is_some_and(|by| !by.contains(&b'*'));
-
     if let Some(by) = options.by.filter(|_| !keep_order) {
         admit_names(&[by], (0..elements.len()).map(|at| elements.get(at)))?;
     }

@@ -6,7 +6,6 @@ use crate::digest::Digest;
 use crate::error::CommandError;
 use crate::num::{int_arg, parse_i64};
 use crate::reply::Reply;
-
 use crate::value::stream::log::{NewId, Trim, TrimUntil};
 use crate::value::stream::node::Entry;
 use crate::value::stream::{References, Stream, StreamId};
@@ -366,7 +365,6 @@ fn xadd(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
         ctx.keys.account(key);
         return Ok(());
     }
-
     let id = match existing {
         Some(stream) if stream.log.last_id == StreamId::MAX => {
             return Err(CommandError::Text(

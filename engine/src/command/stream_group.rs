@@ -495,7 +495,6 @@ fn xautoclaim(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
         }
         attempts -= 1;
         next = pending.id.next();
-
         if !is_there(pending.id) {
             group.remove_pending(pending.id);
             gone.push(pending.id);

@@ -9,7 +9,6 @@ use crate::error::CommandError;
 use crate::growth::{self, PENDING};
 use crate::num::{int_arg, parse_i64};
 use crate::reply::Reply;
-
 use crate::value::stream::StreamId;
 use crate::value::stream::group::{Group, Pending};
 use crate::value::stream::log::Log;
@@ -258,7 +257,6 @@ fn xread(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
             break;
         }
         let Some(stream) = ctx.keys.stream(key)? else { continue };
-
         if !stream.log.has_live_after(after) {
             continue;
         }
@@ -274,7 +272,6 @@ fn xread(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
         ctx.reply.finish_array(array, request.allowance.taken - before);
         served += 1;
     }
-
     if served > 0 {
         ctx.reply.finish_map_or_array(whole, served);
         return Ok(());
@@ -326,7 +323,6 @@ fn xreadgroup(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     admit_repeats(ctx, &request)?;
     let mut allowance = request.allowance;
     let (group_name, consumer_name) = request.group.expect("checked by the parser");
-
     let (mut wanted, mut consumers_bytes) = (Vec::with_capacity(request.keys.len()), 0);
     for (key, id) in request.keys.iter().zip(request.ids) {
         let stream = ctx.keys.stream(key)?;
@@ -359,7 +355,6 @@ fn xreadgroup(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     // Only the first entry must fit: what is delivered cannot depend on the primary's memory.
     let adds_pending = !request.noack && wanted.iter().any(|it| matches!(it, Wanted::New));
     growth::tolerate(&mut ctx.keys, consumers_bytes + usize::from(adds_pending) * PENDING)?;
-
     let whole = ctx.reply.deferred();
     let mut served = 0;
     let mut look_again_ms = None;
@@ -380,7 +375,6 @@ fn xreadgroup(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
                     None => (Vec::new(), None),
                 };
                 look_again_ms = look_again_ms.into_iter().chain(next_ms).min();
-
                 let has_new = log.has_live_after(group.last_id);
                 if has_new || !claimed.is_empty() {
                     stream_header(&mut ctx.reply, key);
@@ -400,7 +394,6 @@ fn xreadgroup(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
             ctx.keys.notify(EventClasses::STREAM, "xgroup-createconsumer", key);
         }
     }
-
     if served > 0 {
         ctx.reply.finish_map_or_array(whole, served);
     } else {
@@ -474,26 +467,21 @@ impl Delivery<'_> {
             if !self.allowance.take(reply) {
                 break;
             }
-
             reply.claimed_entry(&entry, self.now_ms - pending.delivered_ms, pending.deliveries);
-
             self.set_pending(group, pending.id, Pending::one_more(pending.deliveries));
             len += 1;
         }
         let start = group.last_id.next();
         let new = start.into_iter().flat_map(|start| log.range(start, StreamId::MAX));
-
         for entry in new.take(self.count - len) {
             if !self.allowance.take(reply) {
                 break;
             }
-
             group.advance(log, entry.id);
             match request.claim_ms {
                 Some(_) => reply.claimed_entry(&entry, 0, 0),
                 None => reply.stream_entry(&entry),
             }
-
             len += 1;
             if !request.noack {
                 self.set_pending(group, entry.id, 1);

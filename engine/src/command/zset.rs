@@ -9,7 +9,6 @@ use crate::num::float_arg;
 use crate::random::Rng;
 use crate::reply::Reply;
 use crate::scratch::Scratch;
-
 use crate::value::packed::Item;
 use crate::value::zset::{Inserted, ZSet};
 use holdfast_proto::events::EventClasses;
@@ -151,7 +150,6 @@ fn add_members(
         }
     }
     let empty = zset.is_empty();
-
     if added + moved > 0 {
         let event = if options.increment { "zincr" } else { "zadd" };
         ctx.keys.changed_by(key, EventClasses::ZSET, event);
@@ -242,7 +240,6 @@ fn rank(ctx: &mut Ctx<'_>, args: &[&[u8]], reverse: bool) -> CommandResult {
 
 fn zscan(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let cursor = cursor_arg(args[2])?;
-
     let count_max = Scratch::of(&mut ctx.keys).elements_max();
     let Some(zset) = ctx.keys.zset(args[1])? else {
         ctx.scan_header(0, 0);

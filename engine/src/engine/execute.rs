@@ -19,7 +19,6 @@ use crate::replication::{Verdict, run_recorded};
 use crate::reply::Reply;
 use crate::{hash, may_run_script};
 use bytes::Bytes;
-
 use holdfast_proto::frame::{
     AnswerStatus, BATCH_HEADER_LEN, BatchHeader, OUT_OF_ROOM, RECORD_HEADER_LEN, RecordHeader,
     RecordOp, flags, is_durable, make_durable,

@@ -47,7 +47,6 @@ impl Engine {
                     self.cfg.limits = limits;
                 }
             }
-
             RecordOp::MoveSlots => {
                 let result = self.take_step(body, out);
                 out.steps.push((header.tag, result));

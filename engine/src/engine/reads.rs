@@ -72,7 +72,6 @@ impl Engine {
             return ReadOutcome::NotReadOnly;
         }
         self.commands += 1;
-
         self.space.uncommitted.begin_read(command.reads_by_keys);
         let clock = Clock {
             now_ms: now_ms.max(self.time_ms),

@@ -106,7 +106,6 @@ impl Keys<'_> {
         let has_copied_many = self.space.lookups.copied > FREE;
         let entry = self.peek_live(key)?;
         let value = entry.value();
-
         let len = len_if_small(entry, limits).filter(|_| value.packing() == Packing::Table);
         if len.is_some() && has_copied_many {
             return Some(value.defragmented(limits));

@@ -48,7 +48,6 @@ pub(crate) struct Keyspace {
     /// Behaviour level of the entry that is being applied, or was applied last.
     pub(crate) level: u16,
     pub(crate) growth: Growth,
-
     pub(crate) dbs: Vec<Db>,
     seed: u64,
     /// Bumped by each modification of a key that hashes there.
@@ -71,7 +70,6 @@ pub(crate) struct Keyspace {
     pub(crate) for_valkey: bool,
     /// What the present read may hold beside its reply.
     pub(crate) read_scratch: Scratch,
-
     pub(crate) lookups: lookups::Lookups,
     /// Decides which uses count where frequencies are kept; not replicated.
     access_rng: Rng,
@@ -157,7 +155,6 @@ impl Keyspace {
             no_touch: false,
             for_valkey: false,
             read_scratch: Scratch::ANY,
-
             lookups: lookups::Lookups::default(),
             access_rng: Rng::new(seed, 1, 0),
             stats: KeyStats::default(),

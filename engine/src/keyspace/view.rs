@@ -6,7 +6,6 @@ use crate::error::CommandError;
 use crate::evict::Access;
 use crate::hash;
 use crate::migration::Change;
-
 use crate::table::Keyed;
 use crate::value::hash::Hash;
 use crate::value::list::List;
@@ -361,7 +360,6 @@ impl Keys<'_> {
         let (config, random) = self.space.use_of_key();
         let Some(entry) = self.space.entry_to_change(self.db, slot, hash, key) else {
             let expire_at = if let NewExpiry::At(at) = expire { Some(at) } else { None };
-
             return self.insert_new_hashed(slot, hash, Entry::new_string(key, bytes, expire_at));
         };
         let old = entry.expire_at();
@@ -507,7 +505,6 @@ impl Keys<'_> {
     fn remove_quietly(&mut self, key: &[u8]) -> Access {
         let (slot, hash) = self.place(key);
         let old = self.space.remove_entry(self.db, slot, hash, key);
-
         let now_s = (self.clock.now_ms / 1000) as u32;
         old.map_or_else(|| Access::NEW.at(now_s), |entry| entry.access())
     }
@@ -566,7 +563,6 @@ macro_rules! typed {
                 if self.get_mut(key).is_none() {
                     let entry = Entry::new(key, Value::$Type(Default::default()), None);
                     self.insert_new(entry);
-
                     self.notify(EventClasses::NEW, "new", key);
                 }
                 if self.space.lookups.is_wide {

@@ -3,7 +3,6 @@
 use super::{Error, payload};
 use crate::config::EngineLimits;
 use crate::digest::Digest;
-
 use crate::value::ValueRef;
 
 /// A digest of what a DUMP payload holds: equal for equal content in whatever encoding and of whatever server.

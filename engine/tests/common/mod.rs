@@ -8,7 +8,6 @@ use holdfast_proto::frame::{ReadOp, RecordHeader, RecordOp};
 use holdfast_proto::ids::WorkerId;
 use holdfast_proto::resp::encode;
 use holdfast_proto::resp::reply::{Value, decode};
-
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::ops::{Deref, DerefMut};

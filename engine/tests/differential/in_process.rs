@@ -78,12 +78,10 @@ impl InProcess {
             replica: Engine::new(EngineConfig::default()),
             sessions: Vec::new(),
             seqs: HashMap::new(),
-
             batches: 0,
             tags: 0,
             waiting: HashMap::new(),
             arrived: VecDeque::new(),
-
             restart: None,
             events: Vec::new(),
         };

@@ -105,7 +105,6 @@ struct Primary {
     replica: Replica,
     rng: Rng,
     families: Vec<Family>,
-
     /// The last number of each worker's lane.
     seqs: [u64; WORKERS],
     requests: Vec<(RecordHeader, Vec<u8>)>,
@@ -121,7 +120,6 @@ impl Primary {
             replica: Replica::new(),
             rng: Rng::new(seed),
             families: families("", |_| true),
-
             seqs: [0; WORKERS],
             requests: Vec::new(),
             room: u64::MAX / 2,

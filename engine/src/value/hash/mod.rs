@@ -273,7 +273,6 @@ impl Hash {
     pub(crate) fn scan<'t>(
         &'t self,
         cursor: u64,
-
         mut visit: impl FnMut(Item<'t>, Item<'t>, Option<u64>),
     ) -> u64 {
         let visit_entry = |entry: &'t Field| {
@@ -281,7 +280,6 @@ impl Hash {
         };
         match &self.0 {
             Repr::Table(fields) => fields.table.scan(cursor, visit_entry),
-
             _ => {
                 self.iter_dated().for_each(|(field, value, at)| visit(field, value, at));
                 0

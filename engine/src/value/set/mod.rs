@@ -187,7 +187,6 @@ impl Set {
             Repr::Table(members) => {
                 members.table.scan(cursor, |member| visit(Item::Bytes(member.key())))
             }
-
             _ => {
                 self.iter().for_each(visit);
                 0

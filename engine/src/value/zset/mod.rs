@@ -329,7 +329,6 @@ impl ZSet {
             Repr::Big(big) => {
                 big.table.scan(cursor, |element| visit(Item::Bytes(element.key()), element.score()))
             }
-
             _ => {
                 self.visit(0..self.len(), false, visit);
                 0
