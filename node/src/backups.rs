@@ -4,9 +4,9 @@
 //! this process was doing when it died is begun anew by whoever is asked next, under another name: what an
 //! upload that nobody waits for leaves behind is in the backup's folder and goes with it.
 
+use crate::allocator::pool::Admission;
 use crate::archive;
 use crate::checkpoint_files::{self, CheckedReader};
-use crate::gate::Gate;
 use crate::lock::lock;
 use crate::messages::{HostEvent, ShardHandle, ToExecutor};
 use crate::shared::NodeShared;
@@ -46,8 +46,8 @@ pub(crate) struct Backups {
     pub(crate) client_ca_file: Option<PathBuf>,
     /// By backup and shard.
     uploads: Mutex<BTreeMap<(String, u32), Arc<Upload>>>,
-    pub(crate) archiving: Gate,
-    uploading: Arc<Gate>,
+    pub(crate) archiving: Admission,
+    uploading: Arc<Admission>,
 }
 
 /// The storing of one shard.
@@ -82,11 +82,7 @@ impl From<Failure> for Status {
 }
 
 impl Backups {
-    pub(crate) fn new(
-        config: Option<StoreConfig>,
-        secret_file: Option<&Path>,
-        memory_bytes: u64,
-    ) -> Self {
+    pub(crate) fn new(config: Option<StoreConfig>, secret_file: Option<&Path>) -> Self {
         /// With the parts that are on their way to a bucket.
         const UPLOAD_BYTES: u64 = 32 << 20;
         Self {
@@ -94,8 +90,11 @@ impl Backups {
             client_ca_file: secret_file.map(|it| it.with_file_name(configuration::CLIENT_CA_FILE)),
             uploads: Mutex::default(),
             // A piece is held as entries, as content, and in parts.
-            archiving: Gate::new(memory_bytes, 3 * holdfast_backup::archive::PIECE_BYTES),
-            uploading: Arc::new(Gate::new(memory_bytes, UPLOAD_BYTES)),
+            archiving: Admission::new(
+                3 * holdfast_backup::archive::PIECE_BYTES,
+                Admission::PATIENCE,
+            ),
+            uploading: Arc::new(Admission::new(UPLOAD_BYTES, Admission::PATIENCE)),
         }
     }
 
@@ -149,7 +148,7 @@ impl Backups {
             handle,
             log: node.log.clone(),
             folder,
-            gate: Arc::clone(&self.uploading),
+            admission: Arc::clone(&self.uploading),
         };
         tokio::spawn(async move {
             let stored = job.run(&upload).await;
@@ -232,7 +231,7 @@ pub(crate) async fn served_index(handle: &ShardHandle) -> Option<(LogIndex, u64)
 
 /// One shard's way into the store.
 struct Job {
-    gate: Arc<Gate>,
+    admission: Arc<Admission>,
     store: Arc<SharedStore>,
     cluster_id: String,
     node: u64,
@@ -273,7 +272,7 @@ impl Job {
         let name = format!("{}/{object}", manifest::folder(&self.cluster_id, &self.backup));
         let done = Arc::clone(&upload.done_bytes);
         // Only now, so that the shards' checkpoints are of about the same moment.
-        let _inside = self.gate.enter().await;
+        let _inside = self.admission.enter().await;
         // Other shards do it too, just now.
         let now_ms =
             self.handle.shared.now_ms().saturating_add_signed(self.handle.shared.clock_ahead_ms());

@@ -2,11 +2,11 @@
 //! own, and does what takes them time: fetching checkpoints, telling the sentinels.
 
 use crate::allocator;
+use crate::allocator::pool::Admission;
 use crate::checkpoint_files;
 use crate::config::sync_policy;
 use crate::core::hosting::{self, Effect, Hosting, OpenError, Opening};
 use crate::executor::Executor;
-use crate::gate::Gate;
 use crate::identity::DataDir;
 use crate::lock::lock;
 use crate::marker::Position;
@@ -98,7 +98,7 @@ pub(crate) struct Host {
     pub(crate) settings: ClusterSettings,
     pub(crate) old_checkpoints: OldCheckpoints,
     /// For fetches of checkpoints.
-    pub(crate) pulls: Arc<Gate>,
+    pub(crate) pulls: Arc<Admission>,
 }
 
 impl Host {

@@ -6,12 +6,14 @@
 //! shard to the executor, still in the buffer they were received in. Nothing is sent, locked or
 //! allocated per request.
 
-use crate::allocator::{Admission, LONG_WRITE_BYTES, admit_long_write};
-use crate::incoming_messages::IncomingMessages;
+use crate::allocator::pool::{Account, Class};
+use crate::allocator::{LONG_WRITE_BYTES, Refusal, admit_long_write};
 use crate::links::{self, Link, Replies};
 use crate::loops::Told;
 use crate::messages::{ReadBatch, ReadItem, ShardHandle, ToConsensus, ToExecutor};
-use crate::records::{CHUNK_BYTES_MAX, CHUNK_RECORDS_MAX, WriteChunk, add_record, put_refusal};
+use crate::records::{
+    CHUNK_BYTES_MAX, CHUNK_RECORDS_MAX, Reservations, WriteChunk, add_record, put_refusal,
+};
 use crate::script_kill;
 use crate::shared::NodeShared;
 use anyhow::Context;
@@ -27,7 +29,7 @@ use holdfast_proto::frame::{
     AnswerStatus, FrameError, LINK_VERSION, LINK_VERSION_MIN, RECORD_HEADER_LEN, ReadOp,
     RecordHeader, RequestRef, Response, whole_frames_len,
 };
-use holdfast_proto::ids::{NodeId, ShardId, Term, WorkerId};
+use holdfast_proto::ids::{LogIndex, NodeId, ShardId, Term, WorkerId};
 use holdfast_proto::topology::Founding;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -41,11 +43,12 @@ const TOO_LONG_FOR_MEMORY: &str = "OOM the command is too long for the memory th
 
 /// Room is made in pieces of this size: what a pipelining proxy sends in one turn.
 const READ_BYTES: usize = 256 * 1024;
-/// Reading from a link pauses while a shard has this much waiting for consensus, or while this
-/// much waits to be written to the link: back-pressure reaches the clients through the proxy.
+/// Reading from a link pauses while this much waits to be written to it: back-pressure reaches the clients through the proxy.
 const QUEUED_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// Or while all shards together have as much, and this part of the memory.
-const QUEUED_PART: u64 = 8;
+/// It also pauses while the memory pool has no room for requests, if a shard holds more than this.
+const SHARD_BYTES_MIN: u64 = CHUNK_BYTES_MAX as u64;
+/// But a shard that commits nothing for so long must not hold up the others. Its writes are answered `Busy` instead.
+const STUCK_AFTER: Duration = Duration::from_millis(200);
 /// A link that needs longer for more than [`QUEUED_BYTES_MAX`] of messages is given up, and they with it: all answers wait behind
 /// them, and their subscribers may have left long ago. Redis disconnects a subscriber who is behind by half as much.
 const MESSAGES_WITHIN: Duration = Duration::from_secs(5);
@@ -310,7 +313,8 @@ async fn write_link(node: Arc<NodeShared>, link: Arc<Link>, write: Arc<WriteHalf
 
 pub(crate) struct Reader<'a> {
     node: &'a NodeShared,
-    messages: IncomingMessages,
+    /// For published messages, until they are delivered. They wait for links that are slower than their publishers.
+    messages: Account,
     link: &'a Arc<Link>,
     worker: WorkerId,
     /// One per hosted shard, as of `registry_version`.
@@ -326,13 +330,17 @@ struct Stage {
     handle: ShardHandle,
     writes: BytesMut,
     write_count: u32,
+    reservations: Reservations,
+    /// While it holds too much: what it had applied at the last look, and since when.
+    full_at: Option<(LogIndex, Duration)>,
+    is_stuck: bool,
     reads: Vec<ReadItem>,
 }
 
 impl<'a> Reader<'a> {
     pub(crate) fn new(node: &'a NodeShared, link: &'a Arc<Link>, worker: WorkerId) -> Self {
         Self {
-            messages: IncomingMessages::default(),
+            messages: Account::new(Class::Requests),
             node,
             link,
             worker,
@@ -364,7 +372,7 @@ impl<'a> Reader<'a> {
                     self.give_sign_of_life(&mut last_sign);
                 }
                 tokio::time::sleep(PAUSE).await;
-                // What is counted for a replica that has closed is never taken.
+                // A replica may have closed.
                 self.refresh();
             }
             make_room(&mut buffer, READ_BYTES, || self.node.links.count());
@@ -383,19 +391,13 @@ impl<'a> Reader<'a> {
         }
     }
 
-    fn must_pause(&self) -> bool {
-        let queued = |stage: &Stage| stage.handle.shared.queued_bytes.load(Ordering::Relaxed);
-        let (most, all) =
-            self.stages.iter().map(queued).fold((0, 0), |(most, all), it| (it.max(most), all + it));
-        let all_max = QUEUED_BYTES_MAX.max((self.node.memory_bytes / QUEUED_PART) as usize);
-        self.link.backlog() > QUEUED_BYTES_MAX
-            || most > QUEUED_BYTES_MAX
-            || all > all_max
-            || self.has_too_many_messages()
+    fn must_pause(&mut self) -> bool {
+        let is_any_full = self.stages.iter_mut().fold(false, |any, stage| stage.must_wait() | any);
+        is_any_full || self.link.backlog() > QUEUED_BYTES_MAX || self.has_too_many_messages()
     }
 
     fn has_too_many_messages(&self) -> bool {
-        self.messages.are_too_many(&self.node.links.incoming_messages, self.node.memory_bytes)
+        self.messages.is_overdrawn(0)
     }
 
     /// Takes all whole frames off the buffer and hands them on.
@@ -456,7 +458,11 @@ impl<'a> Reader<'a> {
             self.refuse(RecordHeader::decode(record)?.tag);
             return Ok(());
         };
-        let mut refusal = BytesMut::new();
+        if stage.is_stuck && stage.handle.shared.requests.is_overdrawn(SHARD_BYTES_MIN) {
+            self.answer(RecordHeader::decode(record)?.tag, AnswerStatus::Busy, &[]);
+            return Ok(());
+        }
+        let (mut refusal, mut copies) = (BytesMut::new(), None);
         // Few records weigh over four times their length.
         if record.len() >= LONG_WRITE_BYTES / 4
             && stage.handle.shared.is_leader()
@@ -465,15 +471,12 @@ impl<'a> Reader<'a> {
         {
             let at_followers = stage.handle.shared.followers_memory.load(Ordering::Relaxed);
             match admit_long_write((header.worker, header.slot, header.seq), bytes, at_followers) {
-                Admission::Now => {}
-                Admission::Later => {
-                    self.refusals.refresh(&self.node.links);
-                    self.refusals.answer(self.worker, header.tag, AnswerStatus::Busy, &[]);
+                Ok(reservation) => copies = Some(reservation),
+                Err(Refusal::Later) => {
+                    self.answer(header.tag, AnswerStatus::Busy, &[]);
                     return Ok(());
                 }
-                Admission::Never => {
-                    put_refusal(&header, TOO_LONG_FOR_MEMORY, &mut refusal);
-                }
+                Err(Refusal::Never) => put_refusal(&header, TOO_LONG_FOR_MEMORY, &mut refusal),
             }
         }
         let record = if refusal.is_empty() { record } else { &refusal[..] };
@@ -486,6 +489,7 @@ impl<'a> Reader<'a> {
         }
         add_record(&stage.handle.shared, record, &mut stage.writes)?;
         stage.write_count += 1;
+        stage.reservations.extend(copies);
         Ok(())
     }
 
@@ -494,7 +498,7 @@ impl<'a> Reader<'a> {
         let mut reads = self.stages.iter().flat_map(|stage| &stage.reads);
         let counted = reads
             .any(|read| read.header.op == ReadOp::Publish)
-            .then(|| self.messages.count(&self.node.links.incoming_messages, frames));
+            .then(|| self.messages.reserve(frames.len() as u64).attach(frames.clone()));
         let frames = counted.as_ref().unwrap_or(frames);
         for stage in &mut self.stages {
             if stage.write_count > 0 {
@@ -536,8 +540,15 @@ impl<'a> Reader<'a> {
             return;
         }
         self.registry_version = version;
-        let stage =
-            |handle| Stage { handle, writes: BytesMut::new(), write_count: 0, reads: Vec::new() };
+        let stage = |handle| Stage {
+            handle,
+            writes: BytesMut::new(),
+            write_count: 0,
+            reservations: Reservations::new(),
+            full_at: None,
+            is_stuck: false,
+            reads: Vec::new(),
+        };
         self.stages = self.node.shards.all().into_iter().map(stage).collect();
     }
 }
@@ -546,8 +557,22 @@ impl Stage {
     fn take_writes(&mut self) -> WriteChunk {
         let data = std::mem::take(&mut self.writes);
         let count = std::mem::take(&mut self.write_count);
-        self.handle.shared.queued_bytes.fetch_add(data.len(), Ordering::Relaxed);
-        WriteChunk { shard: self.handle.shared.shard, data, count }
+        let mut reservations = std::mem::take(&mut self.reservations);
+        reservations.push(self.handle.shared.requests.reserve(data.len() as u64));
+        WriteChunk { shard: self.handle.shared.shard, data, count, reservations }
+    }
+
+    /// Whether the link is to wait for this shard's writes to be committed.
+    fn must_wait(&mut self) -> bool {
+        let shared = &self.handle.shared;
+        if !shared.requests.is_overdrawn(SHARD_BYTES_MIN) {
+            (self.full_at, self.is_stuck) = (None, false);
+            return false;
+        }
+        let (applied, now) = (shared.applied_index(), clock::monotonic());
+        self.full_at.take_if(|(index, _)| *index != applied);
+        self.is_stuck = now >= self.full_at.get_or_insert((applied, now)).1 + STUCK_AFTER;
+        !self.is_stuck
     }
 }
 

@@ -57,9 +57,7 @@ const PER_REPLICA: [(&str, MetricType, &str, Reading); 22] = [
     ("holdfast_primary", GAUGE, "1 while this replica serves as primary.", |s| {
         u64::from(s.is_serving())
     }),
-    ("holdfast_queued_write_bytes", GAUGE, "Writes not proposed yet.", |s| {
-        s.queued_bytes.load(Ordering::Relaxed) as u64
-    }),
+    ("holdfast_queued_write_bytes", GAUGE, "Writes not committed yet.", |s| s.requests.reserved()),
 ];
 
 pub(crate) fn render(node: &NodeShared) -> String {

@@ -7,9 +7,9 @@ use crate::config::{Config, sync_policy};
 use crate::consensus_loop::{ConsensusLoop, FromPeers, Shell};
 use crate::control::{Handlers, Services, callers_of};
 use crate::core::hosting::Hosting;
-use crate::core::hosting::QUEUES_PART;
+
+use crate::allocator::pool::{Account, Admission, Class};
 use crate::damaged_log;
-use crate::gate::Gate;
 use crate::host::{Host, RETAKE_TIMEOUT};
 use crate::identity::{DataDir, Identity, IdentityKeeper};
 use crate::links::LinkTable;
@@ -204,8 +204,10 @@ impl Node {
         data.claim_log(&instance)?;
         let memory_bytes = memory::limit().bytes;
         let shared = Arc::new(NodeShared {
-            arrears_bytes: Arc::default(),
-            read_budget: holdfast_consensus::ReadBudget::new(memory_bytes / QUEUES_PART),
+            executing: Account::new(Class::Replies),
+            read_budget: holdfast_consensus::ReadBudget::new(
+                Class::Replication.guaranteed_bytes(memory_bytes),
+            ),
             cluster_id: config.cluster_id.0,
             secret,
             mtls,
@@ -232,11 +234,7 @@ impl Node {
         if let Some(inquiry) = cluster.inquiry.take() {
             control.spawn(age::run(Arc::clone(&shared), age, inquiry));
         }
-        let backups = Arc::new(Backups::new(
-            config.backup,
-            config.secret_file.as_deref(),
-            shared.memory_bytes,
-        ));
+        let backups = Arc::new(Backups::new(config.backup, config.secret_file.as_deref()));
         let threads = Vec::new();
         let starter = Starter { start, shared, backups, data, control, bound, threads };
         starter.start(cluster, log, stored)
@@ -583,15 +581,15 @@ impl Starter {
                 topology: cluster.topology.clone(),
                 opened: Mutex::default(),
                 waiting: Mutex::default(),
-                restores: Gate::new(self.shared.memory_bytes, crate::restore::BUFFER_BYTES),
+                restores: Admission::new(crate::restore::BUFFER_BYTES, Admission::PATIENCE),
                 short_of_memory: Mutex::default(),
-                loads: Gate::new(self.shared.memory_bytes, crate::loads::BUFFER_BYTES),
+                loads: Admission::new(crate::loads::BUFFER_BYTES, crate::loads::PASSED_AFTER),
                 reading: Mutex::default(),
                 going_through: Mutex::default(),
                 began: std::time::Instant::now(),
             }),
             hosting: Hosting::new(self.shared.node, stored),
-            pulls: Arc::new(Gate::new(self.shared.memory_bytes, crate::pull::BUFFER_BYTES)),
+            pulls: Arc::new(Admission::new(crate::pull::BUFFER_BYTES, Admission::PATIENCE)),
             topology: cluster.topology.clone(),
             hearsay: hearsay.clone(),
             kept_hearsay,
@@ -632,7 +630,7 @@ impl Starter {
             founding,
             bulk_threads: node.consensus.all().len(),
             // For new entries, and for those that are read from the disk.
-            queue_bytes_max: (node.memory_bytes / QUEUES_PART * 2)
+            queue_bytes_max: (2 * Class::Replication.guaranteed_bytes(node.memory_bytes))
                 .min(config.queue_bytes_max as u64) as usize,
             ..config
         };

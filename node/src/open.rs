@@ -2,6 +2,7 @@
 
 mod keeping;
 
+use crate::allocator::pool::{Account, Admission, Class, queue_bytes};
 use crate::backups::Backups;
 use crate::checkpoint_disk::load_checkpoint;
 use crate::checkpoint_files::{self};
@@ -10,7 +11,6 @@ use crate::consensus_loop::{TICK, recovery_of};
 use crate::core::hosting::{OpenError, Opening};
 use crate::damaged_log::{self, LogVisitor};
 use crate::executor::{self, Executor};
-use crate::gate::Gate;
 use crate::identity::DataDir;
 use crate::kept::Kept;
 use crate::loads::{Advice, Loads, RESTORING};
@@ -157,10 +157,10 @@ pub(crate) struct DataDisk {
     pub(crate) opened: Mutex<BTreeSet<ShardId>>,
     /// Shards of which it has said that they wait for their former only copy to be kept.
     pub(crate) waiting: Mutex<BTreeSet<ShardId>>,
-    pub(crate) restores: Gate,
+    pub(crate) restores: Admission,
     /// When the restore of a shard was last given up for that.
     pub(crate) short_of_memory: Mutex<BTreeMap<ShardId, Instant>>,
-    pub(crate) loads: Gate,
+    pub(crate) loads: Admission,
     /// Held for [`ReplicaDisk::read_aside`].
     pub(crate) reading: Mutex<()>,
     /// Held by who goes through the log of a replica that is removed. Those that open do not wait for that.
@@ -239,7 +239,7 @@ impl ReplicaDisk for DataDisk {
         let loads = Life::of_this_process().and_then(|life| Loads::of(&folder, life));
         match loads.map_or(Advice::Load, |loads| loads.advice(raft_id, self.began.elapsed())) {
             Advice::Load => {
-                let _inside = self.loads.enter_or_widen(crate::loads::PASSED_AFTER);
+                let _inside = self.loads.enter_blocking();
                 load_checkpoint(&folder, shard, index, config)
             }
             Advice::Replace => Err(Deadly { shard, index }.into()),
@@ -403,7 +403,7 @@ pub(crate) fn open(
     }
     let found = find(disk, &what.info, &what.replica, put_back, engine_config.clone())?;
     let mut config = ReplicaConfig { cut_in: found.cut_in, put_back, ..replica_config(what, seed) };
-    let queue_bytes = what.queue_bytes(node.memory_bytes);
+    let queue_bytes = queue_bytes(node.memory_bytes, what.placed as u64);
     config.limit_queues(queue_bytes);
     config.read_budget = node.read_budget.clone();
     tune(&mut config);
@@ -444,7 +444,7 @@ pub(crate) fn open(
         seed,
         persistence,
         recovery,
-        arrears: Arrears::new(queue_bytes, &node.arrears_bytes, node.memory_bytes),
+        arrears: Arrears::new(queue_bytes, &Account::new(Class::Replication)),
     };
     Ok(Opened { handle, executor, parts })
 }

@@ -1,5 +1,6 @@
 //! Records on their way to the log: those of clients in chunks, and those that a primary writes itself.
 
+use crate::allocator::pool::Reservation;
 use crate::links::Replies;
 use crate::shard_shared::ShardShared;
 use bytes::{BufMut, Bytes, BytesMut};
@@ -29,7 +30,11 @@ pub(crate) struct WriteChunk {
     pub(crate) shard: ShardId,
     pub(crate) data: BytesMut,
     pub(crate) count: u32,
+    pub(crate) reservations: Reservations,
 }
+
+/// Those of a chunk or a batch: mostly one, and one more for each long write.
+pub(crate) type Reservations = smallvec::SmallVec<Reservation, 1>;
 
 impl WriteChunk {
     /// Room for the header and for a first record. No more: entries are kept for a while, and most have one

@@ -1,5 +1,7 @@
 //! What the consensus loop and the executor of a replica publish for other threads.
 
+use crate::allocator::pool::{Account, Class};
+use crate::allocator::transient::Gauge;
 use crate::archive::PieceSize;
 use crate::attempt::Attempt;
 use crate::links::CommitQueue;
@@ -86,8 +88,6 @@ pub(crate) struct ShardShared {
     pub(crate) thread: AtomicU32,
     /// By the executor: it loads a checkpoint, which takes as long as it takes.
     pub(crate) loads: AtomicBool,
-    /// By the executor: it waits for those of other shards.
-    pub(crate) awaits_turn: AtomicBool,
     /// By the consensus thread of a follower: so does another one, says the primary.
     pub(crate) another_loads: AtomicBool,
     /// By the consensus thread of a primary: the least memory that its data leave to a follower's node.
@@ -145,9 +145,10 @@ pub(crate) struct ShardShared {
     pub(crate) listings: Mutex<crate::archive::Listings>,
     /// By the executor, for metrics.
     pub(crate) counters: Counters,
-    /// Bytes of writes that wait for the consensus thread: the link server stops reading above a
-    /// bound.
-    pub(crate) queued_bytes: AtomicUsize,
+    /// For writes, from their link until they are committed.
+    pub(crate) requests: Account,
+    /// What the request that is being executed has taken.
+    pub(crate) transient: Gauge,
     /// By the executor: reads came since the consensus thread last looked.
     pub(crate) reads_came: AtomicBool,
     /// By the consensus thread: it waits for the executor to catch up.
@@ -243,7 +244,6 @@ impl ShardShared {
             marker: OnceLock::new(),
             thread: AtomicU32::new(0),
             loads: AtomicBool::new(false),
-            awaits_turn: AtomicBool::new(false),
             another_loads: AtomicBool::new(false),
             followers_memory: AtomicU64::new(u64::MAX),
             load_hangs: AtomicBool::new(false),
@@ -278,7 +278,8 @@ impl ShardShared {
             long_entries: Mutex::default(),
             listings: Mutex::default(),
             counters: Counters::default(),
-            queued_bytes: AtomicUsize::new(0),
+            requests: Account::new(Class::Requests),
+            transient: Gauge::default(),
             reads_came: AtomicBool::new(false),
             wake_when_applied: AtomicBool::new(false),
             out_of_memory: AtomicBool::new(false),
@@ -471,12 +472,6 @@ impl ShardShared {
 
     pub(crate) fn is_leader(&self) -> bool {
         self.leader.load(Ordering::Acquire)
-    }
-
-    /// Takes writes off [`Self::queued_bytes`]. They may have been counted for the replica that was here before; links only add meanwhile.
-    pub(crate) fn unqueue(&self, bytes: usize) {
-        let queued = self.queued_bytes.load(Ordering::Relaxed);
-        self.queued_bytes.fetch_sub(bytes.min(queued), Ordering::Relaxed);
     }
 
     pub(crate) fn is_serving(&self) -> bool {

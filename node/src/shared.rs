@@ -30,8 +30,8 @@ pub(crate) struct NodeShared {
     pub(crate) effects_bytes_max: u64,
     /// What the process may use.
     pub(crate) memory_bytes: u64,
-    /// See [`crate::consensus_loop::Arrears`].
-    pub(crate) arrears_bytes: Arc<AtomicUsize>,
+    /// What its executors have reserved for the requests that they execute.
+    pub(crate) executing: crate::allocator::pool::Account,
     pub(crate) read_budget: holdfast_consensus::ReadBudget,
     /// For the sentinels to remember; see [`crate::age`].
     pub(crate) folder_age: Mutex<Option<v1::FolderAge>>,

@@ -10,6 +10,7 @@ mod executors;
 mod hosted;
 
 use crate::allocator::Waste;
+use crate::allocator::pool::{Account, Class};
 use crate::checkpoint_disk::CheckpointDisk;
 use crate::cluster_clock::ClusterClock;
 use crate::consensus_loop::{ConsensusLoop, Peers, Shell};
@@ -288,7 +289,7 @@ impl SimNode {
         let shared = Arc::new(NodeShared {
             // Small, so that it is cheap to have a script aborted.
             effects_bytes_max: 1 << 16,
-            arrears_bytes: Arc::default(),
+            executing: Account::new(Class::Replies),
             read_budget: Default::default(),
             mtls: Mtls::default(),
             cluster_id: start.cluster_id,

@@ -6,7 +6,7 @@
 
 #![allow(unsafe_code)]
 
-use super::{growth_bytes_max, surges, tops};
+use super::{growth_bytes_max, tops, transient};
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::ops::RangeInclusive;
 use std::ptr::NonNull;
@@ -95,7 +95,7 @@ impl Allocator {
 unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        surges::take(layout.size());
+        transient::note_allocated(layout.size());
         tops::note(layout.size());
         // SAFETY: the caller vouches for the same.
         unsafe { self.in_memory(layout) }
@@ -103,7 +103,7 @@ unsafe impl GlobalAlloc for Allocator {
 
     #[inline]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        surges::take(layout.size());
+        transient::note_allocated(layout.size());
         tops::note(layout.size());
         // SAFETY: see above.
         unsafe { System.alloc_zeroed(block_for(layout).unwrap_or(layout)) }
@@ -111,15 +111,15 @@ unsafe impl GlobalAlloc for Allocator {
 
     #[inline]
     unsafe fn dealloc(&self, start: *mut u8, layout: Layout) {
-        surges::give_back(layout.size());
+        transient::note_freed(layout.size());
         // SAFETY: the caller vouches for the same.
         unsafe { self.free(start, layout) };
     }
 
     #[inline]
     unsafe fn realloc(&self, start: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        surges::give_back(layout.size());
-        surges::take(size);
+        transient::note_freed(layout.size());
+        transient::note_allocated(size);
         tops::note(size);
         // SAFETY: the caller vouches for the new size. A kept or new block is another one than the caller's, and both hold
         // what is copied. For the rest see above.

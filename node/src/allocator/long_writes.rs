@@ -1,28 +1,25 @@
 //! Whether the process has the memory to take a long write.
 //!
 //! On its way through the log a value is held several times: in its entry, for the disk, for each follower, and as data. That does
-//! not show at once, so what was let in lately counts as taken.
+//! not show at once, so the copies are reserved at admission.
 
+use super::pool::{Account, Reservation};
 use holdfast_proto::ids::WorkerId;
 use holdfast_proto::slot::Slot;
-use std::collections::VecDeque;
 use std::time::Duration;
 
 /// Shorter ones are bounded by the queues.
 pub(crate) const LONG_WRITE_BYTES: usize = 4 << 20;
 /// Beside the one that has come.
 const COPIES: u64 = 3;
-/// By then the copies show in what is left.
-const SHOWS_AFTER_PER_MIB: Duration = Duration::from_millis(10);
-/// By then most are gone again.
+/// So long after a commit its copies are gone again.
 const PASSES_AFTER: Duration = Duration::from_secs(1);
 /// Unless its client has left.
 const COMES_AGAIN_WITHIN: Duration = Duration::from_secs(1);
 
-/// What to do with a long write.
+/// Why a long write is not admitted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Admission {
-    Now,
+pub(crate) enum Refusal {
     /// Others are in its way.
     Later,
     Never,
@@ -42,87 +39,96 @@ pub(super) struct Left {
 pub(crate) type WriteName = (WorkerId, Slot, u64);
 
 pub(super) struct LongWrites {
-    /// Those that were let in lately: when their copies show, and what they take.
-    let_in: VecDeque<(Duration, u64)>,
+    account: Account,
+    /// When the last one was seen under way.
+    busy_at: Option<Duration>,
     /// The one that has waited longest, and when it came last. Those behind it in its lane could only take its room in vain.
     first: Option<(WriteName, Duration)>,
 }
 
 impl LongWrites {
-    pub(super) const fn new() -> Self {
-        Self { let_in: VecDeque::new(), first: None }
+    pub(super) fn new(account: Account) -> Self {
+        Self { account, busy_at: None, first: None }
     }
 
+    pub(super) fn account(&self) -> &Account {
+        &self.account
+    }
+
+    /// The reservation is to be kept until the write is committed.
     pub(super) fn admit(
         &mut self,
         now: Duration,
         name: WriteName,
         bytes: u64,
         left: Left,
-    ) -> Admission {
-        self.let_in.retain(|(shows_at, _)| now < *shows_at + PASSES_AFTER);
+    ) -> Result<Reservation, Refusal> {
         self.first.take_if(|(first, at)| *first == name || now >= *at + COMES_AGAIN_WITHIN);
-        let sum = |is_shown: bool| -> u64 {
-            let such = self.let_in.iter().filter(|(at, _)| (now >= *at) == is_shown);
-            such.map(|(_, bytes)| bytes).sum()
-        };
-        let (needed, coming, shown) = (bytes * COPIES, sum(false), sum(true));
-        let there = left.at_followers;
-        if needed > there.min(left.here + coming + shown) {
-            Admission::Never
-        } else if needed + coming > there.min(left.here) || self.first.is_some() {
+        let (needed, under_way) = (bytes * COPIES, self.account.reserved());
+        self.busy_at = if under_way > 0 { Some(now) } else { self.busy_at };
+        let is_settled = self.busy_at.is_none_or(|at| now >= at + PASSES_AFTER);
+        if needed > left.at_followers || (needed > left.here && is_settled) {
+            Err(Refusal::Never)
+        } else if needed + under_way > left.at_followers.min(left.here) || self.first.is_some() {
             self.first.get_or_insert((name, now));
-            Admission::Later
+            Err(Refusal::Later)
         } else {
-            self.let_in.push_back((now + SHOWS_AFTER_PER_MIB * (bytes >> 20) as u32, needed));
-            Admission::Now
+            self.busy_at = Some(now);
+            Ok(self.account.reserve(needed))
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use super::super::pool::Class;
     use super::*;
-    use Admission::{Later, Never, Now};
+    use Refusal::{Later, Never};
 
-    /// Writes by their lengths, which tell them apart: when each comes, and what is left then.
-    fn admitted<const N: usize>(writes: [(u64, u64, u64); N]) -> [Admission; N] {
-        admitted_with(u64::MAX, writes)
-    }
-
-    fn admitted_with<const N: usize>(
-        at_followers: u64,
-        writes: [(u64, u64, u64); N],
-    ) -> [Admission; N] {
-        let mut all = LongWrites::new();
-        writes.map(|(mib, ms, left_mib)| {
+    /// Writes by their MiB, which tell them apart: when each comes, what is left then, and whether earlier ones are
+    /// committed by then.
+    fn refusals<const N: usize>(
+        followers_mib: u64,
+        writes: [(u64, u64, u64, bool); N],
+    ) -> [Option<Refusal>; N] {
+        let (mut all, mut under_way) = (LongWrites::new(Account::new(Class::Requests)), Vec::new());
+        writes.map(|(mib, ms, left_mib, are_committed)| {
+            under_way.retain(|_| !are_committed);
+            let left = Left { here: left_mib << 20, at_followers: followers_mib << 20 };
             let name = (WorkerId(1), Slot::default(), mib);
-            all.admit(
-                Duration::from_millis(ms),
-                name,
-                mib << 20,
-                Left { here: left_mib << 20, at_followers },
-            )
+            all.admit(Duration::from_millis(ms), name, mib << 20, left)
+                .map(|it| under_way.push(it))
+                .err()
         })
     }
 
     #[test]
     fn long_writes_wait_for_each_other_and_too_long_ones_are_refused() {
-        assert_eq!(admitted([(60, 0, 150), (30, 0, 150), (31, 1, 150)]), [Never, Now, Later]);
-        let shown = [(30, 0, 150), (31, 400, 60), (60, 400, 60), (31, 500, 120), (32, 5000, 80)];
-        assert_eq!(admitted(shown), [Now, Later, Never, Now, Never]);
+        let writes = [
+            (60, 0, 150, false),
+            (30, 0, 150, false),
+            (31, 1, 150, false),
+            (31, 400, 60, true),
+            (31, 500, 120, true),
+            (32, 5000, 80, true),
+        ];
+        assert_eq!(
+            refusals(999, writes),
+            [Some(Never), None, Some(Later), Some(Later), None, Some(Never)]
+        );
     }
 
     #[test]
     fn shorter_ones_do_not_overtake_one_that_waits_unless_it_is_gone() {
-        let first = [(8, 0, 150), (45, 1, 150), (9, 2, 150), (45, 100, 150), (46, 101, 150)];
-        assert_eq!(admitted(first), [Now, Later, Later, Now, Later]);
-        assert_eq!(admitted([(8, 0, 150), (45, 1, 150), (9, 1100, 150)]), [Now, Later, Now]);
+        let writes =
+            [(8, 0, 150, false), (45, 1, 150, false), (9, 2, 150, true), (9, 1100, 150, true)];
+        assert_eq!(refusals(999, writes), [None, Some(Later), Some(Later), None]);
     }
 
     #[test]
     fn a_long_write_has_to_fit_beside_the_data_of_the_followers() {
-        let writes = [(60, 0, 400), (50, 1, 400), (49, 2, 400), (49, 600, 250)];
-        assert_eq!(admitted_with(170 << 20, writes), [Never, Now, Later, Now]);
+        let writes =
+            [(60, 0, 400, false), (50, 1, 400, false), (49, 2, 400, false), (49, 600, 250, true)];
+        assert_eq!(refusals(170, writes), [Some(Never), None, Some(Later), None]);
     }
 }

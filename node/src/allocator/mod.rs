@@ -1,15 +1,16 @@
-//! What the process takes from the system beyond its data, and when that is given back: after [`bursts`], and under [`pressure`].
-//! What shards take for a moment is bounded by [`surges`].
+//! The memory of the process. The [`pool`] divides what the data leave; the allocator only counts ([`transient`]), and
+//! gives memory back to the system after [`bursts`] and under [`pressure`].
 
 mod blocks;
 pub(crate) mod bursts;
 mod long_writes;
+pub(crate) mod pool;
 mod pressure;
-pub(crate) mod surges;
 mod tops;
+pub(crate) mod transient;
 
 pub use blocks::Allocator;
-pub(crate) use long_writes::{Admission, LONG_WRITE_BYTES};
+pub(crate) use long_writes::{LONG_WRITE_BYTES, Refusal};
 pub(crate) use pressure::{
     Waste, growth_bytes_max, left_beside, limit_bytes, nearness, note_repacked, waiting_bytes_max,
     waste,
@@ -20,7 +21,7 @@ use holdfast_platform::memory::Pool;
 use holdfast_platform::{clock, random};
 use long_writes::{Left, LongWrites, WriteName};
 use pressure::{Level, Pressure};
-use std::sync::{Mutex, OnceLock};
+use std::sync::{LazyLock, Mutex, OnceLock};
 use std::time::Duration;
 
 const PERIOD: Duration = Duration::from_secs(2);
@@ -154,14 +155,19 @@ pub(crate) fn look() {
 }
 
 /// For a write of so many bytes, which the process holds once already. `at_followers`: the least of their [`left_beside`].
-pub(crate) fn admit_long_write(name: WriteName, bytes: usize, at_followers: u64) -> Admission {
-    static LET_IN: Mutex<LongWrites> = Mutex::new(LongWrites::new());
-    if WATCH.get().is_none() {
-        return Admission::Now;
-    }
-    // Not by the watch: that is held while the heap is trimmed.
-    let left = Left { here: Level::of(&Pool::find()).growth_bytes_max(), at_followers };
-    lock(&LET_IN).admit(clock::monotonic(), name, bytes as u64, left)
+pub(crate) fn admit_long_write(
+    name: WriteName,
+    bytes: usize,
+    at_followers: u64,
+) -> Result<pool::Reservation, Refusal> {
+    static LONG_WRITES: LazyLock<Mutex<LongWrites>> =
+        LazyLock::new(|| Mutex::new(LongWrites::new(pool::Account::new(pool::Class::Requests))));
+    let left = match WATCH.get() {
+        // Not by the watch, which is locked while the heap is trimmed.
+        Some(_) => Left { here: Level::of(&Pool::find()).growth_bytes_max(), at_followers },
+        None => return Ok(lock(&LONG_WRITES).account().reserve(0)),
+    };
+    lock(&LONG_WRITES).admit(clock::monotonic(), name, bytes as u64, left)
 }
 
 fn watch_now_and_then(watch: &Mutex<Watch>) -> ! {

@@ -111,9 +111,13 @@ impl Level {
         self.thousandths() >= 800
     }
 
+    /// Without a sixteenth, which is kept for what nobody counts.
+    fn free_bytes(self) -> u64 {
+        (self.limit / 16 * 15).saturating_sub(self.taken)
+    }
+
     pub(super) fn growth_bytes_max(self) -> u64 {
-        let left = (self.limit / 16 * 15).saturating_sub(self.taken);
-        left.max(self.limit / 32).max(GROWTH_BYTES_MIN)
+        self.free_bytes().max(self.limit / 32).max(GROWTH_BYTES_MIN)
     }
 
     /// Before half of what is left can be gone.
@@ -164,6 +168,7 @@ impl Pressure {
         WAITING_BYTES_MAX.store(waiting, Ordering::Relaxed);
         GROWTH_BYTES_MAX.store(level.growth_bytes_max(), Ordering::Relaxed);
         LIMIT_BYTES.store(level.limit, Ordering::Relaxed);
+        super::pool::POOL.note_free(level.limit, level.free_bytes());
         if !level.is_high() {
             HAS_HOLES.store(false, Ordering::Relaxed);
         }

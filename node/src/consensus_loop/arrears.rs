@@ -1,14 +1,12 @@
 //! What a follower's executor has been given and has not applied. One that is slower than its primary would gather
 //! entries until its node runs out of memory; so it takes no more for a while, and lags in its log instead.
 //!
-//! Each replica may hold a few entries of any length, which is too much where dozens share a small node. So they also count
-//! what they hold together, and keep to their shares while that is much.
+//! Each replica may hold a few entries of any length, which is too much where dozens share a small node. So they reserve it in
+//! the memory pool, and keep to their shares while that has no room.
 
-use crate::core::hosting::QUEUES_PART;
+use crate::allocator::pool::{Account, Reservation};
 use holdfast_proto::ids::LogIndex;
 use std::collections::VecDeque;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 /// An executor that does not get on gets so many shares, up to so many bytes.
@@ -37,27 +35,21 @@ pub(crate) struct Arrears {
     left_bytes: Option<usize>,
     /// Since when this replica has waited for the others, and has had nothing to do.
     idle_since: Option<Duration>,
-    /// What all replicas of the node hold and are about to give back; from where on it is full; this one's part.
-    of_node: Arc<AtomicUsize>,
-    of_node_max: usize,
-    counted: usize,
+    /// For what it holds and is about to give back.
+    reservation: Reservation,
 }
 
 impl Arrears {
-    pub(crate) fn new(share_bytes: u64, of_node: &Arc<AtomicUsize>, memory_bytes: u64) -> Self {
-        let size = |bytes: u64| bytes.try_into().unwrap_or(usize::MAX);
+    pub(crate) fn new(share_bytes: u64, account: &Account) -> Self {
         Self {
-            share_bytes: size(share_bytes),
+            share_bytes: share_bytes as usize,
             batches: VecDeque::new(),
             bytes: 0,
             unwritten_bytes: 0,
             progress: Default::default(),
             left_bytes: None,
             idle_since: None,
-            of_node: Arc::clone(of_node),
-            // Two kinds of queue.
-            of_node_max: size(memory_bytes / QUEUES_PART * 2),
-            counted: 0,
+            reservation: account.reserve(0),
         }
     }
 
@@ -68,11 +60,6 @@ impl Arrears {
         self.idle_since = None;
     }
 
-    /// The executor waits for those of other shards, each of which has its turn: that is as good as getting on.
-    pub(super) fn await_turn(&mut self, now: Duration) {
-        self.progress.1 = now;
-    }
-
     /// Tells the other replicas what this one holds. They do not wait for an executor that may never get on.
     pub(super) fn count(&mut self, now: Duration, applied: LogIndex, unwritten_bytes: usize) {
         self.forget(now, applied);
@@ -80,16 +67,14 @@ impl Arrears {
         let gets_on = now < self.progress.1 + COUNTED_FOR;
         // One slow script must not hold up all shards of its node.
         let is_slow = now >= self.progress.1 + STUCK_AFTER;
-        let bytes = if is_slow { self.bytes.min(self.of_node_max / 4 * 3) } else { self.bytes };
-        let counted = unwritten_bytes + if gets_on { bytes } else { 0 };
-        let former = std::mem::replace(&mut self.counted, counted);
-        if counted != former {
-            self.of_node.fetch_add(counted.wrapping_sub(former), Ordering::Relaxed);
-        }
+        let slow_bytes_max = self.reservation.account().class_allowance() / 4 * 3;
+        let bytes = (self.bytes as u64).min(if is_slow { slow_bytes_max } else { u64::MAX });
+        self.reservation.resize(unwritten_bytes as u64 + if gets_on { bytes } else { 0 });
     }
 
     fn is_node_full(&self) -> bool {
-        self.of_node.load(Ordering::Relaxed) > self.of_node_max
+        let account = self.reservation.account();
+        account.class_reserved() > account.class_allowance()
     }
 
     /// Whether a primary is to wait for its executor: it could keep the node full for as long as clients write.
@@ -106,8 +91,8 @@ impl Arrears {
         let is_overdue = self.batches.is_empty()
             && self.unwritten_bytes == 0
             && now >= *self.idle_since.get_or_insert(now) + STUCK_AFTER;
-        !is_overdue
-            || self.of_node.load(Ordering::Relaxed) > self.of_node_max + self.of_node_max / 4
+        let account = self.reservation.account();
+        !is_overdue || account.class_reserved() / 5 * 4 > account.class_allowance()
     }
 
     /// [`Self::are_too_large`], for entries that have come.
@@ -148,19 +133,19 @@ impl Arrears {
     }
 }
 
-impl Drop for Arrears {
-    fn drop(&mut self) {
-        self.of_node.fetch_sub(self.counted, Ordering::Relaxed);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::allocator::pool::{Class, Pool};
+
+    /// Its replicas may hold 64 MiB together.
+    fn full_node() -> &'static Pool {
+        Pool::for_test(1 << 30, 0)
+    }
 
     /// Entries of a megabyte.
     fn of_entries(count: u64, share_bytes: u64) -> Arrears {
-        filled(Arrears::new(share_bytes, &Arc::default(), u64::MAX), count)
+        filled(Arrears::new(share_bytes, &Account::new(Class::Replication)), count)
     }
 
     fn filled(mut arrears: Arrears, count: u64) -> Arrears {
@@ -172,8 +157,8 @@ mod tests {
 
     #[test]
     fn one_slow_executor_does_not_fill_its_node() {
-        let of_node = Arc::default();
-        let mut slow = filled(Arrears::new(512 << 10, &of_node, 512 << 20), 100);
+        let of_node = full_node();
+        let mut slow = filled(Arrears::new(512 << 10, &of_node.account(Class::Replication)), 100);
         assert!(slow.is_node_full());
         slow.count(STUCK_AFTER, LogIndex(0), 0);
         assert!(!slow.is_node_full());
@@ -181,29 +166,28 @@ mod tests {
 
     #[test]
     fn followers_of_a_full_node_keep_to_their_share() {
-        let of_node = Arc::default();
-        let with = |count| filled(Arrears::new(512 << 10, &of_node, 512 << 20), count);
+        let of_node = full_node();
+        let with =
+            |count| filled(Arrears::new(512 << 10, &of_node.account(Class::Replication)), count);
         let is_refused = |count, more| with(count).are_too_large(Duration::ZERO, LogIndex(0), more);
         assert!(!is_refused(4, 7 << 20) && is_refused(5, 1));
         let mut others = [with(40), with(40)];
         assert!(!is_refused(0, 512 << 10) && is_refused(0, 7 << 20) && is_refused(1, 1));
         others[0].count(STUCK_AFTER, LogIndex(0), 0);
         assert!(is_refused(0, 7 << 20), "it is at a slow script");
-        others[0].await_turn(COUNTED_FOR);
-        others[0].count(COUNTED_FOR, LogIndex(0), 0);
-        assert!(is_refused(0, 7 << 20), "it waits for those of others");
         others[0].count(2 * COUNTED_FOR, LogIndex(0), 0);
         assert!(!is_refused(4, 7 << 20), "it may never get on");
         others[1].count(STUCK_AFTER, LogIndex(40), 70 << 20);
         assert!(is_refused(0, 7 << 20));
         drop(others);
-        assert_eq!(of_node.load(Ordering::Relaxed), 0);
+        assert_eq!(of_node.account(Class::Replication).class_reserved(), 0);
     }
 
     #[test]
     fn busy_shards_do_not_keep_another_one_waiting_for_long() {
-        let of_node = Arc::default();
-        let with = |count| filled(Arrears::new(512 << 10, &of_node, 512 << 20), count);
+        let of_node = full_node();
+        let with =
+            |count| filled(Arrears::new(512 << 10, &of_node.account(Class::Replication)), count);
         let (busy, mut idle) = (with(70), with(0));
         assert!(busy.crowd_others_out() && !idle.crowd_others_out());
         assert!(idle.leave(Duration::ZERO, LogIndex(0), 1 << 20));

@@ -20,7 +20,7 @@ use super::{HEARTBEAT, HEARTBEAT_RESPONSE, VOTE_RESPONSE};
 use crate::core::hosting;
 use crate::links::{Replies, not_primary_payload};
 use crate::messages::{GroupParts, HostEvent, OrderAsker, ShardHandle, ToExecutor};
-use crate::records::{InternalRecord, WriteChunk, answer_chunk};
+use crate::records::{InternalRecord, Reservations, WriteChunk, answer_chunk};
 use crate::shard_shared::Follower;
 use bytes::Bytes;
 use execution::Executing;
@@ -74,7 +74,7 @@ pub(crate) struct Group {
     pub(super) heirs: Heirs,
     /// Entries of ours that are not committed yet, oldest first. Their writers are told when the
     /// leadership goes before that.
-    in_flight: VecDeque<(LogIndex, Bytes)>,
+    in_flight: VecDeque<(LogIndex, Bytes, Reservations)>,
     executing: Executing,
     term: Term,
     leads: bool,
@@ -175,7 +175,6 @@ impl Group {
 
     /// Writes of a link. A leader that does not serve yet keeps them: it will in a moment.
     pub(crate) fn take_writes(&mut self, shell: &mut Shell, chunk: WriteChunk) {
-        self.handle.shared.unqueue(chunk.data.len());
         if self.leads {
             self.pending.push(chunk);
         } else {
@@ -482,7 +481,7 @@ impl Group {
             .min()
     }
 
-    fn next_entry(&mut self, now: Duration, shell: &Shell) -> Option<Bytes> {
+    fn next_entry(&mut self, now: Duration, shell: &Shell) -> Option<(Bytes, Reservations)> {
         if self.pending.is_empty() {
             return None;
         }
@@ -494,7 +493,7 @@ impl Group {
         let entry =
             self.pending.next_entry(BatchHeader { level, count: 0, time_ms, seed, grow_to })?;
         self.last_count = entry.count;
-        Some(self.fit_entry(now, &shell.node.room, entry.data))
+        Some((self.fit_entry(now, &shell.node.room, entry.data), entry.reservations))
     }
 
     /// Carries out the replica's outputs in their order of duties.
@@ -597,7 +596,7 @@ impl Group {
             }
         }
         self.sync_points.note_committed(&committed);
-        while self.in_flight.front().is_some_and(|(index, _)| *index <= last) {
+        while self.in_flight.front().is_some_and(|(index, ..)| *index <= last) {
             self.in_flight.pop_front();
         }
         faults::reach(Point::AfterCommit);
@@ -699,7 +698,7 @@ impl Group {
         let payload = self.not_primary();
         self.handle.shared.commit_queue.close(payload);
         let status = AnswerStatus::NotPrimary;
-        let proposed = self.in_flight.drain(..).map(|(_, entry)| entry);
+        let proposed = self.in_flight.drain(..).map(|(_, entry, _)| entry);
         let proposed = proposed.chain(self.executing.end());
         for entry in proposed {
             answer_chunk(&mut shell.replies, &entry[BATCH_HEADER_LEN..], status, &payload);

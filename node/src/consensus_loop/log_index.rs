@@ -3,7 +3,7 @@
 //!
 //! So while that index is large for its node, the replicas that have more than their share of it shorten their logs.
 
-use crate::core::hosting::QUEUES_PART;
+use crate::allocator::pool::Class;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -68,13 +68,14 @@ impl Drop for EntryCount {
 
 /// Whether so many entries are too many for a node.
 pub(super) fn are_many(of_all: u64, memory_bytes: u64) -> bool {
-    of_all * ENTRY_BYTES > memory_bytes / QUEUES_PART
+    of_all * ENTRY_BYTES > Class::Replication.guaranteed_bytes(memory_bytes)
 }
 
 impl Extent {
     /// While entries [`are_many`].
     pub(super) fn remedy(self, of_all: u64, memory_bytes: u64, replicas: u64) -> Remedy {
-        let share = memory_bytes / QUEUES_PART / replicas.max(1) / ENTRY_BYTES;
+        let share =
+            Class::Replication.guaranteed_bytes(memory_bytes) / replicas.max(1) / ENTRY_BYTES;
         // Each remedy costs a sync, so it has to be worth a part of that.
         let step = (share / 4).max(STEP_MIN);
         if self.applied.saturating_sub(self.truncated) <= 4 * step {

@@ -269,13 +269,7 @@ impl ConsensusLoop {
         match input {
             ToConsensus::Writes(chunk) => match self.groups.get_mut(&chunk.shard) {
                 Some(group) => group.take_writes(&mut self.shell, chunk),
-                None => {
-                    // Links know of a replica a moment before it is opened here.
-                    if let Some(handle) = self.shell.node.shards.get(chunk.shard) {
-                        handle.shared.unqueue(chunk.data.len());
-                    }
-                    group::refuse_chunk(&mut self.shell.replies, &chunk);
-                }
+                None => group::refuse_chunk(&mut self.shell.replies, &chunk),
             },
             ToConsensus::Internal { shard, mut records } => {
                 self.with(shard, |group, shell| {

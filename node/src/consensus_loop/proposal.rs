@@ -1,6 +1,6 @@
 //! What becomes a log entry.
 
-use crate::records::{CHUNK_BYTES_MAX, InternalRecord, WriteChunk};
+use crate::records::{CHUNK_BYTES_MAX, InternalRecord, Reservations, WriteChunk};
 use bytes::Bytes;
 use holdfast_proto::frame::{
     BATCH_HEADER_LEN, BatchHeader, RecordHeader, is_durable, make_durable,
@@ -20,6 +20,7 @@ pub(crate) struct Pending {
 pub(crate) struct NextEntry {
     pub(crate) data: Bytes,
     pub(crate) count: u32,
+    pub(crate) reservations: Reservations,
 }
 
 impl Pending {
@@ -37,7 +38,12 @@ impl Pending {
         if records.iter().any(InternalRecord::is_durable) {
             make_durable(&mut data);
         }
-        self.push(WriteChunk { shard, data, count: records.len() as u32 });
+        self.push(WriteChunk {
+            shard,
+            data,
+            count: records.len() as u32,
+            reservations: Reservations::new(),
+        });
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -85,6 +91,7 @@ impl Pending {
             for next in self.chunks.drain(..more) {
                 chunk.data.extend_from_slice(next.records());
                 chunk.count += next.count;
+                chunk.reservations.extend(next.reservations);
             }
         }
         BatchHeader { count: chunk.count, ..header }
@@ -93,7 +100,11 @@ impl Pending {
             make_durable(&mut chunk.data);
         }
         self.count -= chunk.count;
-        Some(NextEntry { data: chunk.data.freeze(), count: chunk.count })
+        Some(NextEntry {
+            data: chunk.data.freeze(),
+            count: chunk.count,
+            reservations: chunk.reservations,
+        })
     }
 }
 
@@ -113,7 +124,7 @@ mod tests {
         let slot = Slot::of_key(b"a");
         pending.push_internal(shard, &[InternalRecord::expire(3, slot, keys.into_iter())]);
         let header = BatchHeader { level: 2, count: 0, time_ms: 77, seed: 5, grow_to: 9 };
-        let NextEntry { data: mut entry, count } = pending.next_entry(header).unwrap();
+        let NextEntry { data: mut entry, count, .. } = pending.next_entry(header).unwrap();
         assert!(pending.is_empty());
         assert_eq!((count, pending.count()), (3, 0));
         let header = BatchHeader::decode(&entry).unwrap();
@@ -130,7 +141,12 @@ mod tests {
         for _ in 0..3 {
             let mut data = WriteChunk::begin(0);
             data.put_bytes(0, CHUNK_BYTES_MAX * 2 / 3);
-            pending.push(WriteChunk { shard: ShardId(1), data, count: 1 });
+            pending.push(WriteChunk {
+                shard: ShardId(1),
+                data,
+                count: 1,
+                reservations: Reservations::new(),
+            });
         }
         let header = BatchHeader { level: 1, count: 0, time_ms: 1, seed: 1, grow_to: 0 };
         for _ in 0..3 {

@@ -119,20 +119,7 @@ pub(crate) struct Opening {
     pub(crate) placed: usize,
 }
 
-/// Queues of one kind take this part of a node's memory together. The kinds are a handful, and have to fit into what
-/// `maxmemory` leaves.
-pub(crate) const QUEUES_PART: u64 = 16;
-
-/// What each queue of a replica may hold in a node with so much memory and so many replicas.
-pub(crate) fn queue_bytes(memory_bytes: u64, replicas: u64) -> u64 {
-    (memory_bytes / QUEUES_PART / replicas).clamp(256 << 10, 256 << 20)
-}
-
 impl Opening {
-    pub(crate) fn queue_bytes(&self, memory_bytes: u64) -> u64 {
-        queue_bytes(memory_bytes, self.placed as u64)
-    }
-
     pub(crate) fn shard(&self) -> ShardId {
         ShardId(self.info.id)
     }

@@ -1,8 +1,8 @@
 //! What the primary puts into the log by itself: ends of waits, expired keys, the passing of time.
 
 use super::Executor;
-use super::reads::ROOM_PERIOD;
-use crate::allocator::growth_bytes_max;
+
+use crate::allocator::{growth_bytes_max, pool};
 use crate::lock::lock;
 use crate::messages::ToConsensus;
 use crate::records::InternalRecord;
@@ -209,7 +209,7 @@ impl Executor {
         let has_room = |worker| with_room.contains(&worker);
         let due: Vec<_> = self.engine.due_unblocks(now_ms, has_room).take(UNBLOCKS_MAX).collect();
         if due.is_empty() {
-            self.duties.unblock_after = Some(clock::instant() + 5 * ROOM_PERIOD);
+            self.duties.unblock_after = Some(clock::instant() + 5 * pool::POLL);
         } else {
             self.duties.unblock = Some(clock::instant());
         }

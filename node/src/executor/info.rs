@@ -13,7 +13,7 @@
 //! They are sent as reads and answered by the primary.
 
 use super::Executor;
-use crate::allocator::{growth_bytes_max, surges};
+use crate::allocator::growth_bytes_max;
 use crate::links::{TOO_LONG, begin_answer, finish_answer};
 use crate::messages::{ProgressQuestion, ToConsensus};
 use crate::shard_shared::Follower;
@@ -185,9 +185,7 @@ impl Executor {
                 encode::integer(&mut reply, self.engine.count_keys_in_slot(0, *slot) as i64);
             }
             NodeCommand::KeysInSlot(slot, count) => {
-                surges::count(|| {
-                    encode_names(&mut reply, &self.engine.keys_in_slot(0, *slot, *count))
-                });
+                encode_names(&mut reply, &self.engine.keys_in_slot(0, *slot, *count));
             }
             NodeCommand::SlotSizes => {
                 let sizes: Vec<_> = self.engine.slot_sizes(0).collect();
@@ -205,10 +203,9 @@ impl Executor {
         }
         if let Some(out) = self.replies.output(to) {
             let start = begin_answer(out, read.tag);
-            surges::count(|| out.extend_from_slice(&reply));
+            out.extend_from_slice(&reply);
             finish_answer(out, start, AnswerStatus::Reply);
         }
-        self.end_surge(true);
     }
 
     fn info(&mut self) -> String {

@@ -8,8 +8,8 @@
 
 use super::Executor;
 use super::duties::{may_propose, under_way_from};
+use crate::allocator::pool::queue_bytes;
 use crate::allocator::{Waste, growth_bytes_max, nearness};
-use crate::core::hosting::{QUEUES_PART, queue_bytes};
 use crate::lock::lock;
 use crate::messages::ToConsensus;
 use crate::records::InternalRecord;
@@ -186,9 +186,6 @@ impl Executor {
     /// What stays from one command to the next, which `maxmemory` does not count.
     pub(super) fn bound_buffers(&mut self) {
         let bytes = queue_bytes(self.node.memory_bytes, self.memory.shards()) as usize;
-        let memory = self.node.memory_bytes;
-        let all = (growth_bytes_max() / 3).clamp(memory / QUEUES_PART, memory / 4) as usize;
-        self.engine.bound_interpreter(holdfast_engine::InterpreterBounds { share: bytes, all });
         self.replies.share_bytes = Some(bytes / 2);
         self.slowlog.share_bytes = Some(bytes / 2);
     }

@@ -4,6 +4,7 @@
 //! waits). On a follower it applies committed batches. Everything it is told comes through one mailbox; answers leave
 //! once per turn. A few cheap commands are executed by the thread that brings them ([`running`]).
 
+mod admission;
 mod audit;
 mod bookkeeping;
 mod checkpoint;
@@ -28,7 +29,7 @@ mod slowlog;
 mod tracking;
 
 use crate::allocator::bursts::BURST_BYTES;
-use crate::allocator::{GROWTH_BYTES, grow_ahead, surges, trim};
+use crate::allocator::{GROWTH_BYTES, grow_ahead, pool, trim};
 use crate::core::hosting;
 use crate::links::{self, Replies};
 use crate::loops::Told;
@@ -37,6 +38,7 @@ use crate::marker::{Marker, Position};
 use crate::messages::{HostEvent, ToConsensus, ToExecutor};
 use crate::shard_shared::{ShardShared, Stall};
 use crate::shared::NodeShared;
+use admission::Admission;
 use audit::Audits;
 use checkpoint::CheckpointJob;
 use duties::Duties;
@@ -109,6 +111,7 @@ pub(crate) struct Executor {
     guard: Guard,
     /// Another thread takes this turn, and may hold the consensus loop.
     is_inline: bool,
+    admission: Admission,
     /// Whether answers go out: the role as of the last [`ToExecutor::RoleChanged`] or batch.
     primary: bool,
     replies: Replies,
@@ -163,6 +166,7 @@ impl Executor {
             guard: Guard::new(marker.clone()),
             marker,
             is_inline: false,
+            admission: Admission::new(node.executing.clone(), shared.transient.clone()),
             node,
             shared,
             inbox,
@@ -200,7 +204,6 @@ impl Executor {
     /// Handles what came, then does what time demands.
     pub(crate) fn turn(&mut self, inputs: &mut Vec<ToExecutor>, next_duty: &mut Instant) {
         self.bound_replies(self.primary);
-        surges::take_part(&self.shared, self.uncounted_surge_bytes());
         self.marker.step();
         let begun = self.checkpoint.is_running().then(clock::instant);
         self.reads.begin_turn();
@@ -215,7 +218,6 @@ impl Executor {
         }
         self.expire_holds();
         self.execute_next();
-        surges::hand_on();
         let now = clock::instant();
         if told {
             *next_duty = (*next_duty).min(now + DUTY_PERIOD);
@@ -236,8 +238,7 @@ impl Executor {
         if !self.stopped {
             self.step_checkpoint();
         }
-        self.replies.flush();
-        surges::hand_on();
+        self.flush();
         if let Some(begun) = begun.filter(|_| !self.stopped) {
             self.make_up_for(clock::since(begun));
         }
@@ -248,24 +249,19 @@ impl Executor {
         }
     }
 
-    fn uncounted_surge_bytes(&self) -> usize {
-        hosting::queue_bytes(self.node.memory_bytes, self.memory.shards()) as usize
-    }
-
-    /// After a record or read. Long answers stay counted until links have them, or all shards would make theirs before any is sent.
+    /// Hands the replies on, and with them the memory that was reserved for making them.
     #[inline]
-    fn end_surge(&mut self, is_awaited: bool) {
-        let held_bytes = || self.outcomes.buf.len() + self.replies.gathered_bytes();
-        if surges::is_counting() && !(is_awaited && held_bytes() > self.uncounted_surge_bytes()) {
-            surges::stop_counting();
-        }
+    fn flush(&mut self) {
+        self.replies.flush();
+        self.admission.release();
     }
 
-    fn hand_on_long_answers(&mut self) {
-        if surges::is_counting() {
-            self.replies.flush();
-            surges::hand_on();
-        }
+    /// Whether requests may be executed now, as far as memory goes. `are_cheap` is only asked if there is little.
+    #[inline]
+    fn has_memory(&mut self, are_cheap: impl FnOnce(&Self) -> bool) -> bool {
+        self.is_inline
+            || self.admission.admit(self.shared.used_memory.load(Ordering::Relaxed))
+            || are_cheap(self)
     }
 
     /// Nothing falls due with time alone.
@@ -285,8 +281,8 @@ impl Executor {
         {
             return next_duty.min(now + wait);
         }
-        if self.reads.wait_for_room() {
-            return now + reads::ROOM_PERIOD;
+        if self.reads.wait_for_room() || self.ahead.awaits_memory {
+            return now + pool::POLL;
         }
         if self.primary
             && let Some(at_ms) = self.engine.next_unblock_at()
@@ -412,12 +408,6 @@ impl Executor {
 
             self.applied = entry.index;
             self.install_patch_if_due();
-            if surges::is_counting() {
-                // Other shards may be waiting for its long answers to be gone.
-                self.publish();
-                self.note_memory();
-                self.hand_on_long_answers();
-            }
             // A replay has few turns: it would hold what was flushed, and all that has taken its place.
             if let Some(before) = used_before {
                 self.engine.collect_garbage_for(self.engine.memory_used().saturating_sub(before));
@@ -442,8 +432,7 @@ impl Executor {
         self.serve_ready_reads();
         faults::reach(Point::AfterApply);
         // Answers do not wait for what else is in this turn.
-        self.replies.flush();
-        surges::hand_on();
+        self.flush();
         // The consensus thread need not know at once, except before it can serve.
         if self.engine.is_stale() && self.shared.is_leader() {
             // It would begin to serve.
@@ -550,16 +539,14 @@ impl Executor {
                 if header.op != RecordOp::Effects {
                     strike(&self.engine, &header, body);
                 }
-                surges::count(|| {
-                    self.engine.apply(&batch, number, &header, body, &mut self.outcomes)
-                })
-                .expect("its format version was checked");
+                self.engine
+                    .apply(&batch, number, &header, body, &mut self.outcomes)
+                    .expect("its format version was checked");
             }
             self.deliver_nested_calls(header.worker);
             if !self.outcomes.effects.is_empty() {
                 self.deliver_effects(entry.place(), &mut ordinal, &header);
             }
-            self.end_surge(false);
             if header.worker == WorkerId::SHARD {
                 audit = self.after_own_record(&batch, &header, body, is_skipped).or(audit);
             } else {

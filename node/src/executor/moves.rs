@@ -2,7 +2,7 @@
 //! state becomes a record, and is answered when that is applied.
 
 use super::Executor;
-use crate::allocator::surges;
+
 use crate::messages::{OrderAsker, ToConsensus};
 use crate::records::InternalRecord;
 use holdfast_engine::MoveError;
@@ -31,18 +31,15 @@ impl Executor {
             Some(Action::Weigh(weigh)) => self.weigh(step, weigh.measure),
             Some(Action::Fetch(fetch)) => {
                 let begun = clock::instant();
-                surges::count(|| self.engine.export(self.shared.now_ms(), step, fetch)).map(
-                    |mut piece| {
-                        // A huge key takes seconds to write out, and the target would blame the clocks.
-                        piece.clock_ms += clock::since(begun).as_millis() as u64;
-                        v1::OrderReply { piece: Some(piece), ..Default::default() }
-                    },
-                )
+                self.engine.export(self.shared.now_ms(), step, fetch).map(|mut piece| {
+                    // A huge key takes seconds to write out, and the target would blame the clocks.
+                    piece.clock_ms += clock::since(begun).as_millis() as u64;
+                    v1::OrderReply { piece: Some(piece), ..Default::default() }
+                })
             }
             _ => return self.propose_move_step(step, asker),
         };
         answer(asker, result);
-        self.end_surge(false);
     }
 
     fn weigh(&mut self, step: &v1::MoveStep, measure: bool) -> Result<v1::OrderReply, MoveError> {

@@ -1,8 +1,7 @@
 //! The way of a checkpoint's bytes to the thread that writes them: between two turns, or from within a command.
 
-use crate::allocator::surges;
+use crate::allocator::pool::queue_bytes;
 use crate::checkpoint_disk::Slice;
-use crate::core::hosting::queue_bytes;
 use crate::lock::lock;
 use crate::shard_shared::ShardShared;
 use crossbeam_channel::{Receiver, SendTimeoutError, Sender, bounded};
@@ -112,8 +111,7 @@ impl CheckpointOutlet for Outlet {
     fn take(&mut self, bytes: Vec<u8>) {
         // The queue counts slices, not bytes. The next turn finds it if they have not all gone.
         let send = |part: &[u8]| self.send(Slice::Bytes(part.to_vec()));
-        // Another thread frees them, and this one takes locks that the consensus loop needs.
-        surges::apart(|| bytes.chunks(SLICE_BYTES).all(send));
+        bytes.chunks(SLICE_BYTES).all(send);
     }
 }
 

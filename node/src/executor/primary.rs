@@ -6,7 +6,7 @@
 //! its place, the state is [repaired](super::repair).
 
 use super::{Executor, quarantine};
-use crate::allocator::{growth_bytes_max, surges};
+use crate::allocator::{growth_bytes_max, transient};
 use crate::links::Ticket;
 use crate::lock::lock;
 use crate::loops::Told;
@@ -14,7 +14,9 @@ use crate::marker::Position;
 use crate::messages::{Requests, ToConsensus};
 use bytes::Bytes;
 use holdfast_consensus::{Committed, EntryKind};
-use holdfast_engine::{Allowance, Engine, Execution, Lookahead, MoveError, may_run_script, replay};
+use holdfast_engine::{
+    Allowance, Engine, Execution, Lookahead, MoveError, Records, may_run_script, replay,
+};
 use holdfast_platform::clock;
 use holdfast_proto::frame::{BATCH_HEADER_LEN, BatchHeader, RecordHeader, flags};
 use holdfast_proto::ids::{LogIndex, WorkerId};
@@ -29,10 +31,6 @@ const EFFECTS_BYTES_MIN: u64 = 8 << 20;
 /// Once a batch has run this long, its remaining scripts are answered `Busy`. Proxies resend those whose clients are
 /// still connected, behind other clients' requests.
 const LONG_BATCH: Duration = Duration::from_secs(2);
-
-/// How long an executor keeps other shards from making long replies while its own await their commit. It covers
-/// several fsyncs; a hung log must not delay other shards for longer.
-const LONG_ANSWERS_WAIT_MAX: Duration = Duration::from_millis(100);
 
 /// A batch that is executed and not known to be committed.
 struct Uncommitted {
@@ -55,6 +53,8 @@ pub(super) struct Ahead {
     pub(super) next: Option<Requests>,
     /// Something needs a committed state, so the next batch waits until the others are committed.
     pub(super) is_draining: bool,
+    /// The next batch waits for [admission](super::admission).
+    pub(super) awaits_memory: bool,
     /// The last entry whose output has messages: later ones must not overtake them.
     pub(super) messages_until: LogIndex,
     /// See [`Committed::recovery`]; of the last applied entry.
@@ -91,7 +91,7 @@ impl Executor {
         self.ahead.is_empty() && !is_stale
     }
 
-    /// Executes the dispatched batch, unless a drain or a cross-shard read delays it.
+    /// Executes the dispatched batch, unless a drain, a cross-shard read or a lack of memory delays it.
     pub(super) fn execute_next(&mut self) {
         if self.holds.is_active() && self.ahead.next.is_some() {
             return self.holds.defer(clock::instant(), Vec::new());
@@ -100,6 +100,13 @@ impl Executor {
             return;
         }
         let Some(requests) = self.ahead.next.take() else { return };
+        self.ahead.awaits_memory = !self.has_memory(|executor| {
+            let mut commands = Records::new(&requests.data[BATCH_HEADER_LEN..]);
+            commands.all(|command| command.is_some_and(|it| executor.engine.is_cheap(it)))
+        });
+        if self.ahead.awaits_memory {
+            return self.ahead.next = Some(requests);
+        }
         self.note_role();
         let Ticket { term, index } = requests.ticket;
         let is_fit = self.shared.is_serving()
@@ -116,25 +123,10 @@ impl Executor {
         }
         let (shard, mut told) = (self.shared.shard, Told::default());
         self.node.consensus.send_quietly(ToConsensus::Executed { shard, term, entry }, &mut told);
-        if surges::is_counting() {
-            self.replies.flush();
-            surges::apart(|| self.node.consensus.help(std::mem::take(&mut told)));
-            self.await_long_answers();
-        }
         // Reads that waited for these writes leave with them.
         self.serve_ready_reads();
-        self.replies.flush();
-        surges::hand_on();
+        self.flush();
         self.node.consensus.help(told);
-    }
-
-    /// Other shards make no long answers until the links have these, or all would hold theirs at once.
-    #[cold]
-    fn await_long_answers(&self) {
-        let until = clock::instant() + LONG_ANSWERS_WAIT_MAX;
-        while self.shared.commit_queue.len_bytes() > 0 && clock::instant() < until {
-            std::thread::sleep(LONG_ANSWERS_WAIT_MAX / 200);
-        }
     }
 
     fn execute(&mut self, Requests { ticket, data, disk_bytes }: &Requests) -> Bytes {
@@ -169,7 +161,7 @@ impl Executor {
                 self.ahead.messages_until = ticket.index;
                 self.deliver_effects(place, &mut ordinal, &request);
             }
-            self.end_surge(true);
+            self.admission.end_request();
             if request.worker == WorkerId::SHARD {
                 audit = self.after_own_record(&header, &request, body, is_refused).or(audit);
             } else {
@@ -233,7 +225,7 @@ impl Executor {
         self.marker.set_executing(Some(quarantine::id_of(header)));
         let mut execute = || {
             super::strike(&self.engine, header, body);
-            surges::count(|| self.engine.execute(execution, header, body, &mut self.outcomes));
+            transient::count(|| self.engine.execute(execution, header, body, &mut self.outcomes));
         };
         // A thread that runs a cheap batch inline may hold the consensus loop, so no quarantine could be logged.
         match self.is_inline {

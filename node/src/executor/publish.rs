@@ -6,7 +6,7 @@
 
 use super::Executor;
 use super::info::encode_names;
-use crate::allocator::{growth_bytes_max, surges};
+use crate::allocator::growth_bytes_max;
 use crate::links::{Replies, SharedMessage, begin_answer, finish_answer};
 use crate::subscribers::Subscribers;
 use holdfast_engine::Effect;
@@ -72,7 +72,7 @@ fn send_to(
         return None;
     }
     let put = |out: &mut Vec<u8>| {
-        let start = surges::count(|| push_message(out, encoded));
+        let start = push_message(out, encoded);
         if message.resent {
             Message::mark_resent(&mut out[start..]);
         }

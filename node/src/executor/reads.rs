@@ -6,7 +6,7 @@
 //! in it. So a parked read is never confirmed a second time.
 
 use super::Executor;
-use crate::allocator::surges;
+use crate::allocator::transient;
 use crate::links::{Ticket, abandon_answer, begin_answer, finish_answer};
 use crate::messages::{ReadBatch, ReadItem, ToConsensus};
 use crate::records::InternalRecord;
@@ -37,8 +37,6 @@ const LONG_READ: Duration = Duration::from_millis(20);
 const BACKLOG_BYTES_MAX: usize = 64 << 20;
 /// Messages wait for the next turn when those of this one have taken so many steps of matching: some 40 ms.
 const MATCHING_STEPS_MAX: usize = 8 << 20;
-/// How often reads that wait for that are looked at.
-pub(super) const ROOM_PERIOD: Duration = Duration::from_millis(2);
 
 /// Reads that wait.
 #[derive(Default)]
@@ -205,8 +203,7 @@ impl Executor {
             }
         }
         self.ask_for_slow_clients();
-        self.replies.flush();
-        surges::hand_on();
+        self.flush();
     }
 
     /// The lease does for reads that came while it had lapsed. They go first, or a client's later read could see an
@@ -298,7 +295,6 @@ impl Executor {
             }
         }
         self.ask_for_slow_clients();
-        self.hand_on_long_answers();
     }
 
     /// The news of that may still be in the mailbox.
@@ -363,6 +359,9 @@ impl Executor {
             }
         }
         self.replies.hold(None);
+        if self.admission.end_request() {
+            self.flush();
+        }
         served
     }
 
@@ -449,6 +448,11 @@ impl Executor {
         if self.is_crowded(worker) {
             return Served::Later(Condition::Room);
         }
+        let coming = Coming { db: read.db, slot: read.slot, request: body };
+        if !self.has_memory(|it| read.op == ReadOp::Command && it.engine.is_cheap(coming)) {
+            self.reads.crowd(worker);
+            return Served::Later(Condition::Room);
+        }
         let Some(out) = self.replies.output(worker) else { return Served::Yes };
         let mut start = begin_answer(out, read.tag);
         let resp3 = read.flags & flags::RESP3 != 0;
@@ -456,7 +460,7 @@ impl Executor {
         self.engine.heed_flags(read.flags);
         let begun = self.slot_usage.is_on().then(|| (clock::instant(), out.len()));
         let outcome =
-            surges::count(|| self.engine.read(now_ms, read.db, resp3, read.op, body, out));
+            transient::count(|| self.engine.read(now_ms, read.db, resp3, read.op, body, out));
         if let (Some((begun, replied)), ReadOutcome::Done | ReadOutcome::Dirty) = (begun, outcome) {
             self.slot_usage.command(read.slot, body.len(), || clock::since(begun));
             self.slot_usage.reply(read.slot, out.len() - replied);
@@ -464,7 +468,6 @@ impl Executor {
         match outcome {
             ReadOutcome::Expired => {
                 abandon_answer(out, start);
-                self.end_surge(true);
                 return Served::Later(Condition::Time(now_ms));
             }
             ReadOutcome::NotReadOnly => {
@@ -497,7 +500,7 @@ impl Executor {
                 }
             }
         }
-        self.end_surge(true);
+
         Served::Yes
     }
 

@@ -208,8 +208,7 @@ impl Executor {
     fn repack(&mut self) {
         let (shard, node, begun) = (self.shared.shard, self.node.node, clock::instant());
         tracing::warn!(%shard, "deleted values have fragmented the memory: the replica is defragmented");
-        self.replies.flush();
-        crate::allocator::surges::hand_on();
+        self.flush();
         self.shared.loads.store(true, Ordering::Relaxed);
         match self.write_scratch() {
             Ok(scratch) => {

@@ -29,6 +29,7 @@ impl Executor {
     /// Runs until told to stop.
     pub(crate) fn run(self, turns: &Turns<ToExecutor>) {
         self.blame_panics();
+        self.shared.transient.follow_this_thread();
         self.shared.thread.store(watchdog::this_thread(), Ordering::Relaxed);
         let next_duty = clock::instant() + DUTY_PERIOD;
         turns.run(Running { deadline: self.deadline(next_duty), executor: self, next_duty });

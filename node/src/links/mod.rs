@@ -15,9 +15,7 @@ pub(crate) use replies::{
     Replies, TOO_LONG, abandon_answer, begin_answer, finish_answer, not_primary_payload,
 };
 
-use crate::allocator::surges::is_exhausted;
 use crate::allocator::waiting_bytes_max;
-use crate::incoming_messages::IncomingMessages;
 use crate::lock::lock;
 use crate::subscribers::Subscribers;
 use holdfast_platform::faults::{self, Point};
@@ -183,15 +181,13 @@ impl Link {
         if own_bytes > AT_ONCE_BYTES_MAX {
             self.is_unheard_since_long.store(true, Ordering::Relaxed);
         }
-        // What is in the log is executed, however slow the link is. Its worker sends it again, and gets what was kept.
-        let is_stuck = own_bytes.min(self.backlog()) > KEPT_BYTES_MAX && is_exhausted();
         if !was_empty && own_bytes > KEPT_BYTES_MAX {
             earlier.push_back(std::mem::take(last));
         }
         last.append(&self.ledger, parcel);
-        last.sending.grow_to(last.frames.len());
+        last.reserve(&self.ledger);
         let backlog = self.note_backlog(&output);
-        let is_too_long = is_stuck || output.is_too_long(waiting_bytes_max());
+        let is_too_long = output.is_too_long(waiting_bytes_max());
         drop(output);
         if is_too_long {
             tracing::warn!(worker = %self.worker, backlog, "too much waits for a link: it is closed");
@@ -342,7 +338,6 @@ impl Link {
 pub(crate) struct LinkTable {
     /// What the workers have registered on these links.
     pub(crate) subscribers: Subscribers,
-    pub(crate) incoming_messages: IncomingMessages,
     ledger: Arc<Ledger>,
     links: Mutex<BTreeMap<WorkerId, Arc<Link>>>,
     version: AtomicU64,

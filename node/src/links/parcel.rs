@@ -1,12 +1,15 @@
 //! Frames for one link, among which stand long messages that it shares with others.
 
 use super::unasked::{Charge, Ledger, Unasked};
-use crate::allocator::surges::Sending;
+use crate::allocator::pool::Reservation;
 use std::io;
 use std::sync::Arc;
 
 /// Shorter parts are put together for writing.
 const STAGED_BYTES: usize = 64 << 10;
+
+/// Shorter parcels are not worth a reservation.
+const RESERVED_BYTES_MIN: usize = 256 << 10;
 
 /// The frame of a message for several links.
 #[derive(Clone)]
@@ -35,7 +38,8 @@ pub(crate) struct Parcel {
     shared: Vec<(usize, SharedMessage)>,
     shared_bytes: usize,
     pub(super) unasked: Charge,
-    pub(super) sending: Sending,
+    /// For `frames`.
+    reservation: Option<Reservation>,
 }
 
 impl Parcel {
@@ -63,6 +67,15 @@ impl Parcel {
         self.shared.push((self.frames.len(), message.clone()));
         self.shared_bytes += to_send;
         self.unasked.add(ledger, Unasked { to_send, held: SharedMessage::PLACE_BYTES });
+    }
+
+    /// It is about to wait, for a commit or in a link.
+    #[inline]
+    pub(super) fn reserve(&mut self, ledger: &Ledger) {
+        if self.frames.len() >= RESERVED_BYTES_MIN {
+            let reservation = self.reservation.get_or_insert_with(|| ledger.account.reserve(0));
+            reservation.resize(self.frames.len() as u64);
+        }
     }
 
     /// Takes all of `other`, which keeps a buffer.

@@ -165,6 +165,7 @@ impl Replies {
             if let Some(ticket) =
                 self.ticket.filter(|_| !out.held.is_empty() || !out.held_reads.is_empty())
             {
+                out.held.reserve(&self.ledger);
                 let (link, parcel) = (Arc::clone(&out.link), std::mem::take(&mut out.held));
                 // The next batch has about as many answers.
                 out.held.frames.reserve(parcel.frames.len().min(share_bytes));
@@ -173,11 +174,6 @@ impl Replies {
                 self.commit_queue.hold(ticket, Held { link, parcel, reads });
             }
         }
-    }
-
-    /// What the next [`Self::flush`] hands on, without shared messages.
-    pub(crate) fn gathered_bytes(&self) -> usize {
-        self.outputs.iter().map(|out| out.parcel.frames.len() + out.held.frames.len()).sum()
     }
 
     /// The workers with a link.

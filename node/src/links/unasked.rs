@@ -2,6 +2,7 @@
 //! see of scripts in the log. Nothing holds it back when a link is slow, and it is not sent again when that is made anew.
 //! So a node counts it, from where an executor gathers it until it is written.
 
+use crate::allocator::pool::{Account, Class};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -18,10 +19,18 @@ pub(crate) struct Unasked {
 }
 
 /// The sum of a node's charges.
-#[derive(Default)]
 pub(super) struct Ledger {
     to_send: AtomicUsize,
     held: AtomicUsize,
+    /// For all output that waits, asked for or not.
+    pub(super) account: Account,
+}
+
+impl Default for Ledger {
+    fn default() -> Self {
+        let (to_send, held) = Default::default();
+        Self { to_send, held, account: Account::new(Class::Replies) }
+    }
 }
 
 impl Ledger {

@@ -10,7 +10,7 @@ use crate::core::hosting;
 use crate::links::Ticket;
 use crate::lock::lock;
 use crate::messages::{HostEvent, OrderAsker, RepairMessage, Requests, ToExecutor};
-use crate::records::{InternalRecord, answer_chunk, without_commands};
+use crate::records::{InternalRecord, Reservations, answer_chunk, without_commands};
 use bytes::Bytes;
 use holdfast_consensus::ProposeError;
 use holdfast_platform::faults::{self, Point};
@@ -51,6 +51,7 @@ struct Batch {
     index: LogIndex,
     requests: Bytes,
     entry: Option<Bytes>,
+    reservations: Reservations,
 }
 
 impl Executing {
@@ -86,8 +87,9 @@ impl Group {
         };
         self.executing.disk_bytes = Some(disk_bytes);
         self.stamp_after_causes(now, shell);
-        let Some(data) = self.next_entry(now, shell) else { return };
-        self.executing.batch = Some(Batch { index, requests: data.clone(), entry: None });
+        let Some((data, reservations)) = self.next_entry(now, shell) else { return };
+        self.executing.batch =
+            Some(Batch { index, requests: data.clone(), entry: None, reservations });
         let ticket = Ticket { term: self.term, index };
         self.handle.executor.send_quietly(ToExecutor::Execute(Requests {
             ticket,
@@ -137,7 +139,7 @@ impl Group {
                         return;
                     }
                     let batch = self.executing.batch.take().expect("it was there above");
-                    self.in_flight.push_back((index, batch.requests));
+                    self.in_flight.push_back((index, batch.requests, batch.reservations));
                     self.executing.last = index;
                 }
                 Ok(_) => return self.give_up_batch(shell),
@@ -206,7 +208,9 @@ impl Group {
         let is_in_vain =
             !self.leads && shared.marker.get().is_some_and(|it| it.executing().is_some());
         if let Some((run, since)) = self.executing.script
-            && (!time_max.is_zero() && now >= since + time_max || is_in_vain)
+            && (!time_max.is_zero() && now >= since + time_max
+                || is_in_vain
+                || exhausts_memory(shared.transient.bytes()))
         {
             shared.script.time_out(run);
         }
@@ -319,4 +323,12 @@ impl Group {
         }
         None
     }
+}
+
+/// Whether a script that has taken so much is to be stopped before the system kills the process. Each script has a limit,
+/// but those of all shards may reach it at once.
+fn exhausts_memory(script_bytes: u64) -> bool {
+    use crate::allocator::{Waste, limit_bytes, nearness};
+    nearness() >= Some(Waste::Pressing)
+        && limit_bytes().is_some_and(|limit| script_bytes > limit / 32)
 }

@@ -38,9 +38,6 @@ impl Group {
     }
 
     pub(super) fn count_arrears(&mut self, now: Duration) {
-        if self.handle.shared.awaits_turn.load(Ordering::Relaxed) {
-            self.arrears.await_turn(now);
-        }
         self.arrears.count(now, self.handle.shared.applied_index(), self.replica.unwritten_bytes());
     }
 
