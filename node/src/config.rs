@@ -2,7 +2,7 @@
 //!
 //! An unknown key or a wrong value is refused with the file, the line and the key before anything is opened or bound.
 
-use crate::loops::LOOPS_MAX;
+use crate::shared::loops::LOOPS_MAX;
 use holdfast_backup::StoreConfig;
 use holdfast_consensus::log::writer::SyncPolicy;
 use holdfast_platform::config_file::{self, ConfigError, ConfigFile, Hex, Wrong};

@@ -18,78 +18,45 @@
 //! thread stamps the chunk with time and seed; the executor executes it and returns the log entry; the
 //! consensus thread proposes that, and when a majority has it releases the answer to the link's buffer.
 //!
-//! In reading order: [`config`] and `identity`; `link_server` and `links` (the proxies' side);
-//! `consensus_loop` (all replicas), `log_writer`; `executor` (engine, reads, duties, checkpoints);
-//! `marker`, `page`, `watchdog` and `attempt` (what a process was doing when it ended);
-//! `core/hosting`, `host`, `open` and `pull` (replicas come and go); `backups`, `archive`, `drill` and `restore`; `heartbeat`, `control`,
-//! `metrics`; `node`
-//! puts it together. `messages`, `records`, `mailbox`, `shared` and `shard_shared` are what the threads have in common.
+//! The modules, each of which imports only those above it:
 //!
-//! Beside the data commands a node answers `INFO`, `SLOWLOG GET|LEN|RESET` and `MEMORY STATS`, sent
-//! as reads, about one replica; see `executor/info.rs`.
+//! | module | job |
+//! | --- | --- |
+//! | `sync` | mailboxes, and turns that any thread may take |
+//! | `memory` | the memory pool and the allocator |
+//! | `hosting` | decides which replicas run here |
+//! | `storage` | the data directory: checkpoints, crash markers, damaged logs |
+//! | `link` | output to the proxies, and the commit queue that holds it |
+//! | `shared` | what the threads tell and show each other |
+//! | `raft` | the consensus loops |
+//! | `shard` | a replica's executor: primary, follower, repair, checkpoints |
+//! | `backup` | uploads, the log's archive, restores |
+//! | [`config`] | the configuration file |
+//! | `host` | opens, watches and closes replicas |
+//! | `server` | links, control requests, heartbeats, metrics |
+//! | `node` | starts and stops all of it |
 
-// Allowed in `page` and `trim` alone.
+// Allowed in `storage::page` and in `memory` alone.
 #![deny(unsafe_code)]
 
-mod age;
-mod allocator;
-mod archive;
-mod attempt;
-mod backups;
-mod checkpoint_disk;
-mod checkpoint_files;
-mod cluster_clock;
+mod backup;
 pub mod config;
-mod configuration;
-mod consensus_loop;
-mod control;
-mod core;
-mod damaged_log;
-mod drill;
-mod executor;
-mod footprint;
-mod hearsay;
-mod heartbeat;
 mod host;
-mod identity;
-mod kept;
-mod link_server;
-mod links;
-mod loads;
-mod lock;
-mod long_replay;
-mod loops;
-mod mailbox;
-mod marker;
-mod messages;
-mod metrics;
-mod move_orders;
+mod hosting;
+mod link;
+mod memory;
 mod node;
-mod old_checkpoints;
-mod open;
-mod page;
-mod pull;
-mod readiness;
-mod records;
-mod replica_thread;
-mod reseed;
-mod restore;
-mod salvage;
-mod script_kill;
-mod shard_shared;
+mod raft;
+mod server;
+mod shard;
 mod shared;
 #[cfg(feature = "simulation")]
 pub mod sim;
-mod store_service;
-mod subscribers;
-mod topology_cache;
-mod trial_load;
-mod turns;
-mod watchdog;
-mod watched_reader;
+mod storage;
+mod sync;
 
-pub use allocator::{Allocator, Heap, tune_allocator};
 pub use config::Config;
 pub use holdfast_platform::config_file::{ConfigError, Hex};
-pub use identity::DataDirError;
+pub use memory::{Allocator, Heap, tune_allocator};
 pub use node::{Bound, Node, Source, run};
+pub use storage::data_dir::DataDirError;

@@ -1,29 +1,35 @@
 //! The life of a node: open the data directory, bind, register, start the threads, stop.
 
-use crate::age::{self, Age, Inquiry};
-use crate::backups::Backups;
-use crate::cluster_clock::ClusterClock;
+use crate::backup::Backups;
 use crate::config::{Config, sync_policy};
-use crate::consensus_loop::{ConsensusLoop, FromPeers, Shell};
-use crate::control::{Handlers, Services, callers_of};
-use crate::core::hosting::Hosting;
+use crate::host::age::{self, Age, Inquiry};
+use crate::hosting::Hosting;
+use crate::raft::{ConsensusLoop, FromPeers, Shell};
+use crate::server::control::{Handlers, Services, callers_of};
+use crate::shared::cluster_clock::ClusterClock;
 
-use crate::allocator::pool::{Account, Admission, Class};
-use crate::damaged_log;
+use crate::host::gossip;
+use crate::host::old_checkpoints::OldCheckpoints;
+use crate::host::open::DataDisk;
+use crate::host::watchdog;
 use crate::host::{Host, RETAKE_TIMEOUT};
-use crate::identity::{DataDir, Identity, IdentityKeeper};
-use crate::links::LinkTable;
-use crate::loops::Loops;
-use crate::messages::{ShardHandle, ToConsensus, ToExecutor};
-use crate::old_checkpoints::OldCheckpoints;
-use crate::open::DataDisk;
+use crate::link::LinkTable;
+use crate::memory::pool::{Account, Admission, Class};
+use crate::server;
+use crate::server::heartbeat;
+use crate::server::metrics;
+use crate::shared::loops::Loops;
+use crate::shared::messages::{ShardHandle, ToConsensus, ToExecutor};
 use crate::shared::{NodeShared, Registry, Stop, StopReason};
-use crate::{hearsay, heartbeat, link_server, marker, metrics, topology_cache, watchdog};
+use crate::storage::damaged_log;
+use crate::storage::data_dir::{DataDir, Identity, IdentityKeeper};
+use crate::storage::marker;
+use crate::storage::topology_cache;
 use anyhow::Context;
 use bytes::Bytes;
 use holdfast_consensus::log::side_record::{SideRecord, boot_id};
 use holdfast_consensus::log::writer::{LogWriter, LogWriterConfig};
-use holdfast_consensus::log::{LogError, LogStore};
+
 use holdfast_consensus::transport::{Transport, TransportConfig};
 use holdfast_platform::door::internal_strangers_max;
 use holdfast_platform::memory;
@@ -224,7 +230,7 @@ impl Node {
             links: LinkTable::default(),
             shards: Registry::default(),
             log: log.handle(),
-            checkpoints: Box::new(crate::checkpoint_disk::Files),
+            checkpoints: Box::new(crate::storage::checkpoint_disk::Files),
             suspect: Mutex::default(),
             persistence: AtomicI32::new(mode.into()),
             limits: Mutex::default(),
@@ -299,7 +305,8 @@ impl Node {
             let mut host = std::pin::pin!(host);
             let has_ended = tokio::time::timeout(STOP_GRACE, &mut host).await.is_ok();
             // Whatever else does not end in time has nothing durable to lose.
-            let retakes = |it: &ShardHandle| it.shared.misses_checkpoint.load(Ordering::Relaxed);
+            let retakes =
+                |it: &ShardHandle| it.shared.checkpoints.is_missing.load(Ordering::Relaxed);
             if !has_ended && shared.shards.all().iter().any(retakes) {
                 let _ = tokio::time::timeout(RETAKE_TIMEOUT, host).await;
             }
@@ -318,7 +325,7 @@ impl Node {
         // Nobody writes any more.
         log.close();
         if asked {
-            marker::forgive_folders(data.shard_dirs());
+            crate::storage::loads::forgive_folders(data.shard_dirs());
         }
         last(control, data);
         match shared.stop.reason() {
@@ -563,7 +570,7 @@ impl Starter {
         let kept_hearsay = heard.as_ref().map(v1::Topology::rank);
         let (news, hearsay) = watch::channel(heard.unwrap_or_default());
         if sentinels.is_some() {
-            self.control.spawn(hearsay::run(
+            self.control.spawn(gossip::run(
                 Arc::clone(&self.shared),
                 cluster.topology.clone(),
                 news,
@@ -581,15 +588,18 @@ impl Starter {
                 topology: cluster.topology.clone(),
                 opened: Mutex::default(),
                 waiting: Mutex::default(),
-                restores: Admission::new(crate::restore::BUFFER_BYTES, Admission::PATIENCE),
+                restores: Admission::new(crate::backup::restore::BUFFER_BYTES, Admission::PATIENCE),
                 short_of_memory: Mutex::default(),
-                loads: Admission::new(crate::loads::BUFFER_BYTES, crate::loads::PASSED_AFTER),
+                loads: Admission::new(
+                    crate::storage::loads::BUFFER_BYTES,
+                    crate::storage::loads::PASSED_AFTER,
+                ),
                 reading: Mutex::default(),
                 going_through: Mutex::default(),
                 began: std::time::Instant::now(),
             }),
             hosting: Hosting::new(self.shared.node, stored),
-            pulls: Arc::new(Admission::new(crate::pull::BUFFER_BYTES, Admission::PATIENCE)),
+            pulls: Arc::new(Admission::new(crate::host::pull::BUFFER_BYTES, Admission::PATIENCE)),
             topology: cluster.topology.clone(),
             hearsay: hearsay.clone(),
             kept_hearsay,
@@ -654,24 +664,25 @@ impl Starter {
         let folder = self.data.path.clone();
         let render = move || {
             let (page, folder) = (metrics::render(&node), folder.clone());
-            let more = tokio::task::spawn_blocking(move || crate::footprint::render(&folder));
+            let more =
+                tokio::task::spawn_blocking(move || crate::server::footprint::render(&folder));
             async move { page + more.await.unwrap_or_default().as_str() }
         };
         let (node, topology) = (Arc::clone(&self.shared), control.topology.clone());
         let waits_for = move || {
             let status = |shard| Some(node.shards.get(shard)?.shared.status());
             let topology = Arc::clone(&topology.borrow());
-            crate::readiness::waits_for(&topology, node.node, status)
+            crate::server::readiness::waits_for(&topology, node.node, status)
         };
         let pages = http::pages(render, waits_for);
         self.control.spawn(http::serve(listener, pages));
         watchdog::start(Arc::clone(&self.shared), &self.control).context("start the watchdog")?;
-        self.control.spawn(crate::allocator::bursts::run(Arc::clone(&self.shared)));
+        self.control.spawn(crate::host::bursts::run(Arc::clone(&self.shared)));
         let listener = tokio::net::TcpListener::from_std(self.bound.control.try_clone()?)?;
         let (mtls, services) = (self.shared.mtls.clone(), Services::new(control));
         let limits = grpc::Limits {
             connections: internal_strangers_max(),
-            message_bytes: crate::control::REQUEST_BYTES_MAX,
+            message_bytes: crate::server::control::REQUEST_BYTES_MAX,
         };
         let service = grpc::serve(listener, mtls, limits, self.shared.secret, callers_of, services);
         let stop = self.shared.stop.clone();
@@ -693,10 +704,10 @@ impl Starter {
             self.local_runtime("link-net", move || async move {
                 if let Some((listener, threads)) = door {
                     let accept =
-                        link_server::accept(Arc::clone(&node), listener.register()?, threads);
+                        server::link::accept(Arc::clone(&node), listener.register()?, threads);
                     tokio::task::spawn_local(accept);
                 }
-                link_server::serve(node, arrivals).await;
+                server::link::serve(node, arrivals).await;
                 Ok(())
             })?;
         }
@@ -775,7 +786,7 @@ fn open_log(
         .with_context(|| format!("open the log in {}", folder.display()))?;
     let side = SideRecord::open(&folder, &boot_id()?, policy, &mut store)
         .with_context(|| format!("open the record of the log in {}", folder.display()))?;
-    let stored = stored_replicas(&mut store).context("read the log")?;
+    let stored = damaged_log::stored_replicas(&mut store).context("read the log")?;
     let consensus = consensus.clone();
     let on_persisted = move |written: &[(ShardId, u64)]| {
         for &(shard, number) in written {
@@ -792,17 +803,6 @@ fn open_log(
 fn has_other_copies(topology: &v1::Topology, node: NodeId) -> bool {
     let is_other = |r: &v1::ReplicaInfo| r.node() != node && r.role() == v1::ReplicaRole::Voter;
     topology.shards.iter().all(|shard| shard.replicas.iter().any(is_other))
-}
-
-/// The replicas that a log store has something of.
-pub(crate) fn stored_replicas(
-    store: &mut dyn LogStore,
-) -> Result<BTreeMap<ShardId, RaftId>, LogError> {
-    let mut stored = BTreeMap::new();
-    for shard in store.shards() {
-        stored.extend(store.load(shard)?.map(|state| (shard, state.raft_id)));
-    }
-    Ok(stored)
 }
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
 //! The ages of the nodes' data folders as this sentinel has heard them: by these a node finds out that its folder was
-//! put back (`node/src/age.rs`).
+//! put back (`node/src/host/age.rs`).
 //!
 //! They change every few seconds, so they are not in the metadata. To remember too little blames nobody; each sentinel
 //! keeps its own in a file that may be lost.

@@ -1,8 +1,8 @@
 //! What a simulated node gives to the store of backups.
 
 use super::SimNode;
-use crate::archive::{follow, gathered, term_at};
-use crate::open::ReplicaDisk as _;
+use crate::backup::archive::{follow, gathered, term_at};
+use crate::host::open::ReplicaDisk as _;
 use holdfast_backup::ShardPart;
 use holdfast_backup::archive::{Heading, Piece};
 use holdfast_engine::CheckpointSummary;
@@ -21,12 +21,12 @@ impl SimNode {
     ) -> Option<Vec<(Piece, Vec<u8>)>> {
         let shared = &self.executors.hosted.get(&shard)?.shared;
         let (stored, reader) = self.disk.load_log(shard).ok()?;
-        let (stored, last) = (stored?, shared.applied_index());
+        let (stored, last) = (stored?, shared.progress.applied_index());
         let archived = archived.map(|(index, term)| (LogIndex(index), Term(term)));
         let (mut before, _) = follow(shard, &stored, &*reader, archived)?;
         let engine = shared.engine.get()?;
         let heading =
-            Heading::new(shard.0, engine.databases, engine.hash_seed, shared.clock_ahead_ms());
+            Heading::new(shard.0, engine.databases, engine.hash_seed, shared.time.clock_ahead_ms());
         let mut pieces = Vec::new();
         while before.0 < last {
             let (mut found, first, end) =
@@ -42,7 +42,7 @@ impl SimNode {
     /// Has the replica keep its log after what is archived.
     pub fn note_archived(&self, shard: ShardId, index: LogIndex) {
         if let Some(hosted) = self.executors.hosted.get(&shard) {
-            hosted.shared.note_archived(index);
+            hosted.shared.archive.note_archived(index);
         }
     }
 

@@ -1,11 +1,11 @@
 //! The checkpoints of a simulated machine: files in memory, written when the simulation says so.
 
-use crate::checkpoint_disk::{CheckpointDisk, Scratch, Slice, Target};
-use crate::checkpoint_files::CheckpointFile;
-use crate::lock::lock;
-use crate::mailbox::Mailbox;
-use crate::marker::{Life, Marker};
-use crate::messages::ToExecutor;
+use crate::storage::checkpoint_disk::{
+    CheckpointDisk, CheckpointEvent, Listener, Scratch, Slice, Target,
+};
+use crate::storage::checkpoint_files::CheckpointFile;
+use crate::storage::marker::{Life, Marker};
+use crate::sync::lock::lock;
 use anyhow::Context;
 use crossbeam_channel::Receiver;
 use holdfast_engine::{Engine, EngineConfig};
@@ -36,7 +36,7 @@ pub(super) struct SimFile {
 struct Job {
     shard: ShardId,
     slices: Receiver<Slice>,
-    inbox: Mailbox<ToExecutor>,
+    listener: Listener,
     bytes: Vec<u8>,
 }
 
@@ -102,7 +102,7 @@ impl SimCheckpoints {
                     Ok(Slice::Bytes(bytes)) if room.left_for_checkpoints() < bytes.len() as u64 => {
                         room.note_left(room.left() + job.bytes.len() as u64);
                         let failed = Err("no space left on device".to_owned());
-                        job.inbox.send(ToExecutor::CheckpointEnded(failed));
+                        (job.listener)(CheckpointEvent::Ended(failed));
                         return false;
                     }
                     Ok(Slice::Bytes(bytes)) => {
@@ -114,7 +114,7 @@ impl SimCheckpoints {
                         let (len_bytes, crc32) = (bytes.len() as u64, crc32fast::hash(&bytes));
                         lock(&self.files).insert((job.shard, index), SimFile { bytes, crc32 });
                         let file = CheckpointFile { index, len_bytes, crc32 };
-                        job.inbox.send(ToExecutor::CheckpointEnded(Ok(file)));
+                        (job.listener)(CheckpointEvent::Ended(Ok(file)));
                         return false;
                     }
                     Err(crossbeam_channel::TryRecvError::Empty) => return true,
@@ -147,9 +147,9 @@ impl CheckpointDisk for SimCheckpoints {
         &self,
         target: Target,
         slices: Receiver<Slice>,
-        inbox: Mailbox<ToExecutor>,
+        listener: Listener,
     ) -> std::io::Result<()> {
-        lock(&self.jobs).push(Job { shard: target.shard, slices, inbox, bytes: Vec::new() });
+        lock(&self.jobs).push(Job { shard: target.shard, slices, listener, bytes: Vec::new() });
         Ok(())
     }
 
@@ -168,9 +168,9 @@ impl CheckpointDisk for SimCheckpoints {
         Ok(Engine::load(EngineConfig { level_max, ..config }, &file.bytes[..])?)
     }
 
-    fn scrub(&self, _folder: &Path, shard: ShardId, index: LogIndex, inbox: Mailbox<ToExecutor>) {
+    fn scrub(&self, _folder: &Path, shard: ShardId, index: LogIndex, listener: Listener) {
         if self.read(shard, index).is_some_and(|file| crc32fast::hash(&file.bytes) != file.crc32) {
-            inbox.send(ToExecutor::CheckpointDamaged(index));
+            listener(CheckpointEvent::Damaged(index));
         }
     }
 

@@ -3,8 +3,8 @@
 
 use super::History;
 use super::hosted::Hosted;
-use crate::messages::ToExecutor;
 use crate::shared::NodeShared;
+use crate::shared::messages::ToExecutor;
 use holdfast_proto::ids::ShardId;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -22,18 +22,6 @@ pub(crate) struct Executors {
 impl Executors {
     pub(super) fn has_input(&self, shard: ShardId) -> bool {
         self.hosted.get(&shard).is_some_and(|h| !h.inbox.is_empty() && !h.executor.is_stopped())
-    }
-
-    /// A consensus loop is between two steps.
-    pub(crate) fn interleave(&mut self, node: &NodeShared) {
-        let ready: Vec<_> = self.hosted.keys().copied().filter(|it| self.has_input(*it)).collect();
-        for shard in ready {
-            if self.chances & 1 == 1 && node.stop.reason().is_none() {
-                self.turn(shard, node);
-                self.interleaved.push(shard);
-            }
-            self.chances = self.chances.rotate_right(1);
-        }
     }
 
     pub(super) fn turn(&mut self, shard: ShardId, node: &NodeShared) {
@@ -65,5 +53,19 @@ impl Executors {
         let before = repairs(hosted);
         hosted.turn(&mut inputs, &node.stop, node.incarnation % 4 == 1);
         self.history.extend((before..repairs(hosted)).map(|_| History::Repaired));
+    }
+}
+
+impl crate::raft::Interleave for Executors {
+    /// A consensus loop is between two steps.
+    fn interleave(&mut self, node: &NodeShared) {
+        let ready: Vec<_> = self.hosted.keys().copied().filter(|it| self.has_input(*it)).collect();
+        for shard in ready {
+            if self.chances & 1 == 1 && node.stop.reason().is_none() {
+                self.turn(shard, node);
+                self.interleaved.push(shard);
+            }
+            self.chances = self.chances.rotate_right(1);
+        }
     }
 }

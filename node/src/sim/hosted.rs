@@ -1,11 +1,11 @@
 //! A replica's executor in a simulation, which may be slow or meet a poison record.
 
-use crate::attempt::QUARANTINE_TIMEOUT;
-use crate::executor::Executor;
-use crate::mailbox::Mailbox;
-use crate::messages::ToExecutor;
-use crate::shard_shared::ShardShared;
+use crate::shard::Executor;
 use crate::shared::Stop;
+use crate::shared::attempt::QUARANTINE_TIMEOUT;
+use crate::shared::messages::ToExecutor;
+use crate::shared::replica::ShardShared;
+use crate::sync::mailbox::Mailbox;
 use holdfast_platform::{clock, faults};
 use holdfast_proto::ids::RaftId;
 use std::sync::Arc;
@@ -40,7 +40,7 @@ impl Hosted {
     pub(super) fn is_paused(&mut self, stop: &Stop) -> bool {
         match self.pause {
             Some(Pause::DiesBy(end)) => {
-                if clock::instant() >= end || !self.shared.attempt.is_abandoned() {
+                if clock::instant() >= end || !self.shared.execution.attempt.is_abandoned() {
                     stop.fatal(DEADLY);
                 }
             }
@@ -63,8 +63,8 @@ impl Hosted {
             executor.blame();
             // Or it is killed meanwhile: before the quarantine is proposed, or before it is committed.
             let waits = [Duration::ZERO, 10 * PAUSE_POLL, QUARANTINE_TIMEOUT, QUARANTINE_TIMEOUT];
-            let wait = waits[self.shared.applied_index().0 as usize % waits.len()];
-            if !wait.is_zero() && self.shared.attempt.abandon() {
+            let wait = waits[self.shared.progress.applied_index().0 as usize % waits.len()];
+            if !wait.is_zero() && self.shared.execution.attempt.abandon() {
                 return self.pause = Some(Pause::DiesBy(clock::instant() + wait));
             }
         }

@@ -1,0 +1,524 @@
+//! Answers on their way to the proxies: one output buffer per link.
+//!
+//! An executor collects the answers of a batch in a [`Replies`], then hands each link its part, which it
+//! writes to the connection itself if nothing else waits there: that is cheaper than to wake the link's
+//! writer. What the connection does not take at once gathers for the writer.
+
+mod commit_queue;
+mod parcel;
+mod replies;
+pub(crate) mod subscribers;
+mod unasked;
+
+pub(crate) use commit_queue::{CommitQueue, Ticket};
+pub(crate) use parcel::SharedMessage;
+pub(crate) use replies::{
+    Replies, TOO_LONG, abandon_answer, begin_answer, finish_answer, not_primary_payload,
+};
+
+use crate::link::subscribers::Subscribers;
+use crate::memory::waiting_bytes_max;
+use crate::sync::lock::lock;
+use holdfast_platform::faults::{self, Point};
+use holdfast_platform::mtls::WriteHalf;
+use holdfast_proto::frame::Response;
+use holdfast_proto::ids::WorkerId;
+use holdfast_proto::topology::Founding;
+use parcel::Parcel;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+use tokio::sync::Notify;
+use unasked::Ledger;
+
+/// A link whose proxy reads so slowly that this much gathers is closed: the proxy connects again
+/// and repeats what it still wants. Four times the largest value.
+const BACKLOG_BYTES_MAX: usize = 2 * 1024 * 1024 * 1024;
+
+/// More than this is left to the writer: to copy it takes longer than to wake that.
+const AT_ONCE_BYTES_MAX: usize = 64 * 1024;
+
+/// Workers ping four times a second.
+const HEARD_WITHIN: Duration = Duration::from_secs(2);
+/// Short enough for a machine that has died to be given up nearly as soon as if nobody had been patient with it.
+const ALIVE_WITHIN: Duration = Duration::from_secs(1);
+
+/// What waits to be written.
+#[derive(Default)]
+struct Output {
+    /// A long answer is not copied to the end of others.
+    earlier: VecDeque<Parcel>,
+    last: Parcel,
+    /// The connection, while nothing waits and the writer sleeps.
+    idle: Option<Arc<WriteHalf>>,
+}
+
+impl Output {
+    fn sum(&self, bytes_of: impl Fn(&Parcel) -> usize) -> usize {
+        self.earlier.iter().chain([&self.last]).map(bytes_of).sum()
+    }
+
+    fn len(&self) -> usize {
+        self.sum(Parcel::len)
+    }
+
+    fn is_too_long(&self, unasked_bytes_max: u64) -> bool {
+        self.len() > BACKLOG_BYTES_MAX
+            || (self.sum(Parcel::unasked_bytes) as u64 > unasked_bytes_max)
+    }
+
+    /// Writes as much of a parcel as the connection takes at once, and takes that off.
+    fn write_at_once(&mut self, parcel: &mut Parcel) {
+        let Some(stream) = self.idle.take() else { return };
+        if parcel.len() > AT_ONCE_BYTES_MAX {
+            return;
+        }
+        parcel.unshare();
+        let frames = &mut parcel.frames;
+        // The writer will come upon the same error.
+        let written = stream.try_write(frames).unwrap_or(0);
+        frames.drain(..written);
+        if frames.is_empty() {
+            self.idle = Some(stream);
+            faults::reach(Point::AfterReply);
+        }
+    }
+}
+
+/// The sending half of one link.
+pub(crate) struct Link {
+    id: u64,
+    worker: WorkerId,
+    out: Mutex<Output>,
+    /// Bytes in `out`, to be read without the lock.
+    backlog: AtomicUsize,
+    /// Of the parcel that the writer has.
+    at_writer: AtomicUsize,
+    /// What the writer has still to write that is [`unasked`].
+    unasked_at_writer: AtomicUsize,
+    ledger: Arc<Ledger>,
+    /// Until when it counts as heard, ms of the monotonic clock.
+    heard_until_ms: AtomicU64,
+    has_pinged: AtomicBool,
+    /// Nothing has come since it was given a long parcel.
+    is_unheard_since_long: AtomicBool,
+    closed: AtomicBool,
+    wants_moments: AtomicBool,
+    wants_slow: AtomicBool,
+    wants_nested_calls: AtomicBool,
+    changed: Notify,
+    ended: Notify,
+}
+
+/// A buffer that is used again does not keep what one long answer has taken.
+pub(crate) const KEPT_BYTES_MAX: usize = 4 << 20;
+/// So much it keeps however many there are.
+const KEPT_BYTES_MIN: usize = 32 << 10;
+
+/// Empties a buffer that is used again, and has this share of the memory.
+pub(crate) fn empty(buffer: &mut Vec<u8>, share_bytes: usize) {
+    if buffer.capacity() > share_bytes.clamp(KEPT_BYTES_MIN, KEPT_BYTES_MAX) {
+        *buffer = Vec::new();
+    }
+    buffer.clear();
+}
+
+fn parcel_of(response: &Response) -> Parcel {
+    let mut frame = bytes::BytesMut::new();
+    response.encode(&mut frame);
+    Parcel::of(frame.to_vec())
+}
+
+impl Link {
+    fn new(id: u64, worker: WorkerId, ledger: Arc<Ledger>) -> Arc<Self> {
+        Arc::new(Self {
+            id,
+            worker,
+            out: Mutex::default(),
+            backlog: AtomicUsize::new(0),
+            at_writer: AtomicUsize::new(0),
+            unasked_at_writer: AtomicUsize::new(0),
+            ledger,
+            heard_until_ms: AtomicU64::new(0),
+            has_pinged: AtomicBool::new(false),
+            is_unheard_since_long: AtomicBool::new(false),
+            closed: AtomicBool::new(false),
+            wants_moments: AtomicBool::new(false),
+            wants_slow: AtomicBool::new(false),
+            wants_nested_calls: AtomicBool::new(false),
+            changed: Notify::new(),
+            ended: Notify::new(),
+        })
+    }
+
+    /// Has a parcel leave behind those that wait. It is left empty, with a buffer that has this share of the memory.
+    fn push(&self, parcel: &mut Parcel, share_bytes: usize) {
+        if !parcel.is_empty() {
+            let mut out = lock(&self.out);
+            out.write_at_once(parcel);
+            if !parcel.is_empty() {
+                self.push_to(out, parcel);
+            }
+            parcel.clear();
+        }
+        // Few frames, or none, may be what is left of an answer that was too long.
+        empty(&mut parcel.frames, share_bytes);
+    }
+
+    /// It is the writer that writes this one, which has a turn after its thread's present one.
+    pub(crate) fn push_for_writer(&self, response: &Response) {
+        let mut out = lock(&self.out);
+        out.idle = None;
+        self.push_to(out, &mut parcel_of(response));
+    }
+
+    fn push_to(&self, mut output: MutexGuard<'_, Output>, parcel: &mut Parcel) {
+        if self.is_closed() {
+            return;
+        }
+        let Output { earlier, last, .. } = &mut *output;
+        let (was_empty, own_bytes) = (last.is_empty(), parcel.frames.len());
+        if own_bytes > AT_ONCE_BYTES_MAX {
+            self.is_unheard_since_long.store(true, Ordering::Relaxed);
+        }
+        if !was_empty && own_bytes > KEPT_BYTES_MAX {
+            earlier.push_back(std::mem::take(last));
+        }
+        last.append(&self.ledger, parcel);
+        last.reserve(&self.ledger);
+        let backlog = self.note_backlog(&output);
+        let is_too_long = output.is_too_long(waiting_bytes_max());
+        drop(output);
+        if is_too_long {
+            tracing::warn!(worker = %self.worker, backlog, "too much waits for a link: it is closed");
+            self.close();
+        } else if was_empty {
+            self.changed.notify_one();
+        }
+    }
+
+    /// Its worker is told [`Response::Moment`]s from now on.
+    pub(crate) fn want_moments(&self) {
+        self.wants_moments.store(true, Ordering::Relaxed);
+    }
+
+    /// Its worker understands [`Response::Slow`].
+    pub(crate) fn want_slow(&self) {
+        self.wants_slow.store(true, Ordering::Relaxed);
+    }
+
+    /// Its worker understands [`Response::NestedCalls`].
+    pub(crate) fn want_nested_calls(&self) {
+        self.wants_nested_calls.store(true, Ordering::Relaxed);
+    }
+
+    /// Something has come behind the hello, so the worker has had the answer to that.
+    pub(crate) fn hear(&self, now: Duration) {
+        self.heard_until_ms.store((now + HEARD_WITHIN).as_millis() as u64, Ordering::Relaxed);
+        self.is_unheard_since_long.store(false, Ordering::Relaxed);
+    }
+
+    /// Its worker pings, and will go on doing so.
+    pub(crate) fn note_ping(&self) {
+        self.has_pinged.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether its pings have stopped coming.
+    pub(crate) fn has_fallen_silent(&self, now: Duration) -> bool {
+        self.has_pinged.load(Ordering::Relaxed) && !self.is_heard(now)
+    }
+
+    /// Whether its worker is at work, however slowly it reads.
+    pub(crate) fn is_alive(&self, now: Duration) -> bool {
+        self.is_heard(now + HEARD_WITHIN.saturating_sub(ALIVE_WITHIN))
+    }
+
+    fn is_heard(&self, now: Duration) -> bool {
+        (now.as_millis() as u64) < self.heard_until_ms.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn id(&self) -> u64 {
+        self.id
+    }
+
+    pub(crate) fn push_response(&self, response: &Response) {
+        self.push(&mut parcel_of(response), KEPT_BYTES_MAX);
+    }
+
+    /// What has gathered, in exchange for an empty buffer; waits for something,
+    /// and lends the connection meanwhile. `None`: closed.
+    pub(crate) async fn take(&self, mut spare: Vec<u8>, stream: &Arc<WriteHalf>) -> Option<Parcel> {
+        debug_assert!(spare.is_empty(), "a spare buffer is empty");
+        loop {
+            {
+                let mut out = lock(&self.out);
+                out.idle = None;
+                if self.is_closed() {
+                    return None;
+                }
+                let taken = out.earlier.pop_front().or_else(|| {
+                    (!out.last.is_empty()).then(|| {
+                        std::mem::replace(&mut out.last, Parcel::of(std::mem::take(&mut spare)))
+                    })
+                });
+                self.at_writer.store(taken.as_ref().map_or(0, Parcel::len), Ordering::Relaxed);
+                let unasked_bytes = taken.as_ref().map_or(0, Parcel::unasked_bytes);
+                self.unasked_at_writer.store(unasked_bytes, Ordering::Relaxed);
+                self.note_backlog(&out);
+                if taken.is_some() {
+                    return taken;
+                }
+                out.idle = Some(Arc::clone(stream));
+            }
+            self.changed.notified().await;
+        }
+    }
+
+    /// Writes what was taken.
+    pub(crate) async fn send(
+        &self,
+        parcel: &mut Parcel,
+        stream: &WriteHalf,
+    ) -> std::io::Result<()> {
+        let write = async |part: &[u8], unasked_bytes| {
+            self.unasked_at_writer.store(unasked_bytes, Ordering::Relaxed);
+            stream.send(part).await
+        };
+        parcel.send(write).await
+    }
+
+    /// [`Link::take`] without waiting: what has gathered, and whether the link is closed.
+    #[cfg(any(test, feature = "simulation"))]
+    pub(crate) fn try_take(&self) -> (Vec<u8>, bool) {
+        let (mut out, mut taken) = (lock(&self.out), Parcel::default());
+        let last = std::mem::take(&mut out.last);
+        for mut parcel in out.earlier.drain(..).chain([last]) {
+            taken.append(&self.ledger, &mut parcel);
+        }
+        taken.unshare();
+        self.note_backlog(&out);
+        (taken.frames, self.is_closed())
+    }
+
+    fn note_backlog(&self, output: &Output) -> usize {
+        let bytes = output.len();
+        self.backlog.store(bytes, Ordering::Relaxed);
+        bytes
+    }
+
+    /// What it has still to write that is [`unasked`].
+    fn unasked_backlog(&self) -> usize {
+        lock(&self.out).sum(Parcel::unasked_bytes) + self.unasked_at_writer.load(Ordering::Relaxed)
+    }
+
+    fn is_closed(&self) -> bool {
+        self.closed.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn backlog(&self) -> usize {
+        self.backlog.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn close(&self) {
+        self.closed.store(true, Ordering::Release);
+        // Whoever still knows the link must hold neither the connection nor what was to go through it.
+        *lock(&self.out) = Output::default();
+        self.changed.notify_one();
+        self.ended.notify_one();
+    }
+
+    /// Returns when it is closed. For its writer, which may be stuck in a write.
+    pub(crate) async fn end(&self) {
+        self.ended.notified().await;
+    }
+}
+
+/// The current link of each proxy worker; the latest Hello wins.
+#[derive(Default)]
+pub(crate) struct LinkTable {
+    /// What the workers have registered on these links.
+    pub(crate) subscribers: Subscribers,
+    ledger: Arc<Ledger>,
+    links: Mutex<BTreeMap<WorkerId, Arc<Link>>>,
+    version: AtomicU64,
+    ids: AtomicU64,
+    /// Version of the cluster's metadata that this node acts by.
+    follows: AtomicU64,
+    /// Their [`Founding`].
+    founding: AtomicU64,
+}
+
+impl LinkTable {
+    /// Makes the new link of a worker and closes its former one.
+    pub(crate) fn open(&self, worker: WorkerId) -> Arc<Link> {
+        let id = self.ids.fetch_add(1, Ordering::Relaxed) + 1;
+        let link = Link::new(id, worker, Arc::clone(&self.ledger));
+        let former = lock(&self.links).insert(worker, Arc::clone(&link));
+        self.version.fetch_add(1, Ordering::Release);
+        self.subscribers.open(worker, link.id);
+        if let Some(former) = former {
+            former.close();
+        }
+        link
+    }
+
+    /// Forgets a link, unless its worker has a newer one.
+    pub(crate) fn remove(&self, link: &Link) {
+        link.close();
+        self.subscribers.close(link.worker, link.id);
+        let mut links = lock(&self.links);
+        if links.get(&link.worker).is_some_and(|current| current.id == link.id) {
+            links.remove(&link.worker);
+        }
+        drop(links);
+        self.version.fetch_add(1, Ordering::Release);
+    }
+
+    /// The executors have been given the settings of this version of the metadata.
+    pub(crate) fn follow(&self, version: u64) {
+        // Ahead of the broadcast: a link that opens meanwhile hears of it in one way or the other.
+        if self.follows.fetch_max(version, Ordering::SeqCst) < version {
+            self.broadcast(&Response::Follows { version });
+        }
+    }
+
+    /// Before any replica is opened.
+    pub(crate) fn set_founding(&self, founding: Founding) {
+        self.founding.store(founding.0, Ordering::SeqCst);
+    }
+
+    pub(crate) fn founding(&self) -> Founding {
+        Founding(self.founding.load(Ordering::SeqCst))
+    }
+
+    pub(crate) fn followed_version(&self) -> u64 {
+        self.follows.load(Ordering::SeqCst)
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        lock(&self.links).len()
+    }
+
+    /// Without those that a relay keeps open while it passes nothing on.
+    pub(crate) fn count_heard(&self, now: Duration) -> usize {
+        lock(&self.links).values().filter(|link| link.is_heard(now)).count()
+    }
+
+    /// For telling one link of a state whose changes are broadcast.
+    pub(crate) fn between_broadcasts(&self, tell: impl FnOnce()) {
+        let _held = lock(&self.links);
+        tell();
+    }
+
+    pub(crate) fn broadcast(&self, response: &Response) {
+        for link in lock(&self.links).values() {
+            link.push_response(response);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the buffer that is left.
+    fn push(link: &Link, frames: Vec<u8>) -> Vec<u8> {
+        let mut parcel = Parcel::of(frames);
+        link.push(&mut parcel, KEPT_BYTES_MAX);
+        parcel.frames
+    }
+
+    #[test]
+    fn messages_do_not_wait_in_a_node_that_is_short_of_memory() {
+        let is_too_long = |unasked_bytes, max| {
+            let mut last = Parcel::of(vec![0; 9 << 20]);
+            last.unasked.add(&Arc::default(), unasked::Unasked { to_send: unasked_bytes, held: 0 });
+            Output { last, ..Output::default() }.is_too_long(max)
+        };
+        assert!(is_too_long(9 << 20, 8 << 20));
+        assert!(!is_too_long(9 << 20, u64::MAX) && !is_too_long(1 << 20, 8 << 20));
+    }
+
+    #[test]
+    fn a_long_answer_behind_others_is_not_copied_and_keeps_its_place() {
+        let link = LinkTable::default().open(WorkerId(1));
+        push(&link, vec![1; 10]);
+        let long = vec![2; 8 << 20];
+        let start = long.as_ptr();
+        let long = push(&link, long);
+        assert_eq!((long.capacity(), lock(&link.out).last.frames.as_ptr()), (0, start));
+        push(&link, vec![3]);
+        assert_eq!(link.backlog(), (8 << 20) + 11);
+        assert!(link.try_take().0.is_sorted());
+    }
+
+    #[test]
+    fn an_answer_that_was_given_up_leaves_no_large_buffer() {
+        let link = LinkTable::default().open(WorkerId(1));
+        assert_eq!(push(&link, Vec::with_capacity(8 << 20)).capacity(), 0);
+    }
+
+    #[tokio::test]
+    async fn frames_leave_at_once_but_never_before_those_that_wait() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let addr = listener.local_addr().unwrap();
+        let mut proxy = tokio::net::TcpStream::connect(addr).await.unwrap();
+        let tcp = listener.accept().await.unwrap().0;
+        tcp.writable().await.unwrap();
+        let (_read, write) = holdfast_platform::mtls::Stream::from(tcp).into_split();
+        let write = Arc::new(write);
+        let link = LinkTable::default().open(WorkerId(1));
+        push(&link, b"a".to_vec());
+        assert_eq!(
+            link.take(Vec::new(), &write).await.unwrap().frames,
+            b"a",
+            "nobody had the connection"
+        );
+        let own = Arc::clone(&link);
+        let writer = tokio::spawn(async move { own.take(Vec::new(), &write).await });
+        while lock(&link.out).idle.is_none() {
+            tokio::task::yield_now().await;
+        }
+        push(&link, b"bc".to_vec());
+        let mut got = [0; 2];
+        tokio::io::AsyncReadExt::read_exact(&mut proxy, &mut got).await.unwrap();
+        assert_eq!((&got, link.backlog()), (b"bc", 0));
+        link.push_for_writer(&Response::Registered { number: 1 });
+        push(&link, b"d".to_vec());
+        let waited = writer.await.unwrap().unwrap().frames;
+        assert!(waited.len() > 1 && waited.ends_with(b"d"), "{waited:?}");
+        link.close();
+        assert!(lock(&link.out).idle.is_none());
+    }
+
+    #[tokio::test]
+    async fn a_closed_link_keeps_nothing_and_ends_its_writer() {
+        let link = LinkTable::default().open(WorkerId(1));
+        push(&link, vec![0; 10]);
+        link.close();
+        push(&link, vec![0; 10]);
+        assert_eq!(link.try_take(), (Vec::new(), true));
+        link.end().await;
+    }
+
+    #[test]
+    fn a_link_counts_only_while_it_is_heard() {
+        let (table, at) = (LinkTable::default(), Duration::from_secs);
+        let link = table.open(WorkerId(1));
+        assert_eq!(table.count_heard(at(10)), 0, "a relay may pass on one way only");
+        link.hear(at(10));
+        assert_eq!([11, 13].map(|second| table.count_heard(at(second))), [1, 0]);
+    }
+
+    #[test]
+    fn a_removed_link_does_not_take_its_successor_along() {
+        let table = LinkTable::default();
+        let old = table.open(WorkerId(1));
+        let new = table.open(WorkerId(1));
+        table.remove(&old);
+        assert_eq!(table.count(), 1);
+        table.remove(&new);
+        assert_eq!(table.count(), 0);
+    }
+}

@@ -1,0 +1,408 @@
+//! The services that sentinels and other nodes call: orders, and checkpoints to fetch.
+
+use crate::backup::archive;
+use crate::backup::{self, Backups};
+use crate::server::move_orders;
+use crate::shared::NodeShared;
+use crate::shared::messages::{HostEvent, ToConsensus, ToExecutor};
+use crate::storage::checkpoint_disk::CheckpointEvent;
+use crate::storage::checkpoint_files::{self, CheckpointFile};
+use crate::storage::data_dir::DataDir;
+use holdfast_platform::config_file::{same_secret, to_hex};
+use holdfast_platform::mtls::{Role, grpc};
+use holdfast_proto::ids::{LogIndex, ShardId};
+use holdfast_proto::v1;
+use holdfast_proto::v1::backup_store_server::BackupStoreServer;
+use holdfast_proto::v1::checkpoint_source_server::{CheckpointSource, CheckpointSourceServer};
+use holdfast_proto::v1::node_control_server::{NodeControl, NodeControlServer};
+use rustix::io::Errno;
+use std::io::Read;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::{Context, Poll};
+use std::time::Duration;
+use tokio::sync::mpsc::UnboundedSender;
+use tokio::sync::{mpsc, oneshot};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::body::Body;
+use tonic::codegen::{BoxFuture, Service, http};
+use tonic::{Request, Response, Status};
+
+/// Bytes per message of a checkpoint transfer.
+const CHUNK_BYTES: usize = 256 * 1024;
+/// The longest request has a cluster's configuration: 8 MiB of users and settings, 4 MiB of groups, 1 MiB of credentials.
+pub(crate) const REQUEST_BYTES_MAX: usize = 16 << 20;
+/// Chunks read ahead of the receiver.
+const CHUNKS_AHEAD: usize = 2;
+/// Only a membership change may take longer; it may still happen then.
+const ORDER_TIMEOUT: Duration = Duration::from_secs(30);
+const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// Who may call a method: only nodes pull checkpoints; only sentinels give orders, and use the backup store for their dashboard.
+pub(crate) fn callers_of(method: &str) -> &'static [Role] {
+    match method {
+        "Pull" => &[Role::Node],
+        "KnownTopology" => &[Role::Sentinel, Role::Node],
+        _ => &[Role::Sentinel],
+    }
+}
+
+pub(crate) struct Handlers {
+    pub(crate) node: Arc<NodeShared>,
+    pub(crate) data: Arc<DataDir>,
+    pub(crate) events: UnboundedSender<HostEvent>,
+    pub(crate) backups: Arc<Backups>,
+    pub(crate) topology: tokio::sync::watch::Receiver<Arc<v1::Topology>>,
+    /// See [`crate::host::Host::hearsay`].
+    pub(crate) hearsay: tokio::sync::watch::Receiver<v1::Topology>,
+    /// See [`crate::host::Host::kept`].
+    pub(crate) kept_topology: tokio::sync::watch::Receiver<Arc<v1::Topology>>,
+}
+
+impl Handlers {
+    #[allow(clippy::result_large_err)] // Tonic's error type.
+    pub(crate) fn check(&self, secret: &[u8]) -> Result<(), Status> {
+        if same_secret(secret, &self.node.secret) {
+            return Ok(());
+        }
+        let cluster = to_hex(&self.node.cluster_id);
+        Err(Status::permission_denied(format!("wrong secret for cluster {cluster}")))
+    }
+}
+
+#[tonic::async_trait]
+impl NodeControl for Handlers {
+    async fn order(
+        &self,
+        request: Request<v1::OrderRequest>,
+    ) -> Result<Response<v1::OrderReply>, Status> {
+        let request = request.into_inner();
+        self.check(&request.secret)?;
+        let order = request.order.ok_or_else(|| Status::unimplemented("an unknown request"))?;
+        let (asker, answer) = oneshot::channel();
+        let shard = ShardId(request.shard);
+        let mut patience = ORDER_TIMEOUT;
+        if let v1::order_request::Order::MoveSlots(step) = &order {
+            patience = patience.max(Duration::from_secs(step.patience_s.into()));
+            let topologies = (&self.topology, &self.kept_topology);
+            let is_open = || {
+                self.node
+                    .shards
+                    .get(shard)
+                    .is_some_and(|it| it.shared.data.in_move.load(Ordering::Relaxed))
+            };
+            if let Err(reason) = move_orders::admit(topologies, shard.0, step, is_open).await {
+                let reason = reason.to_owned();
+                return Ok(Response::new(v1::OrderReply { reason, ..Default::default() }));
+            }
+        }
+        self.node.consensus.send(ToConsensus::Order { shard, order, asker });
+        match tokio::time::timeout(patience, answer).await {
+            Ok(Ok(Some(reply))) => Ok(Response::new(reply)),
+            Ok(Ok(None)) => Err(Status::not_found("no such replica here")),
+            Ok(Err(_)) => Err(Status::unavailable("the replica was closed")),
+            Err(_) => Err(Status::deadline_exceeded("not done in time")),
+        }
+    }
+
+    async fn known_topology(
+        &self,
+        request: Request<v1::KnownTopologyRequest>,
+    ) -> Result<Response<v1::Topology>, Status> {
+        let request = request.into_inner();
+        self.check(&request.secret)?;
+        let (own, heard) = (Arc::clone(&self.topology.borrow()), self.hearsay.borrow());
+        Ok(Response::new(crate::host::gossip::answer(&own, &heard, &request)))
+    }
+
+    async fn restart_replica(
+        &self,
+        request: Request<v1::NodeRestartReplicaRequest>,
+    ) -> Result<Response<v1::NodeRestartReplicaReply>, Status> {
+        let request = request.into_inner();
+        self.check(&request.secret)?;
+        let (done, restarted) = oneshot::channel();
+        let event = HostEvent::Restart { shard: ShardId(request.shard), done };
+        // The host lives as long as this service.
+        let _ = self.events.send(event);
+        match restarted.await {
+            Ok(Ok(())) => Ok(Response::new(v1::NodeRestartReplicaReply {})),
+            Ok(Err(reason)) => Err(Status::failed_precondition(reason)),
+            Err(_) => Err(Status::unavailable("the node stops")),
+        }
+    }
+
+    async fn checkpoint(
+        &self,
+        request: Request<v1::CheckpointRequest>,
+    ) -> Result<Response<v1::CheckpointReply>, Status> {
+        let request = request.into_inner();
+        self.check(&request.secret)?;
+        let handle = self.node.shards.get(ShardId(request.shard));
+        let handle = handle.ok_or_else(|| Status::not_found("no such replica here"))?;
+        let (answer, taken) = oneshot::channel();
+        handle.executor.send(ToExecutor::Checkpoint(Some(answer)));
+        match tokio::time::timeout(CHECKPOINT_TIMEOUT, taken).await {
+            Ok(Ok(index)) => Ok(Response::new(v1::CheckpointReply { index: index.0 })),
+            Ok(Err(_)) => Err(Status::unavailable("given up: see the log of the node")),
+            Err(_) => Err(Status::deadline_exceeded("not done in time")),
+        }
+    }
+
+    async fn served_index(
+        &self,
+        request: Request<v1::ServedIndexRequest>,
+    ) -> Result<Response<v1::ServedIndexReply>, Status> {
+        let request = request.into_inner();
+        self.check(&request.secret)?;
+        let handle = self.node.shards.get(ShardId(request.shard));
+        let handle = handle.ok_or_else(|| Status::not_found("no such replica here"))?;
+        let served = backup::served_index(&handle).await;
+        let (index, unix_ms) =
+            served.ok_or_else(|| Status::unavailable("the shard's primary does not serve"))?;
+        Ok(Response::new(v1::ServedIndexReply { index: index.0, unix_ms }))
+    }
+
+    async fn verify_backup(
+        &self,
+        request: Request<v1::VerifyBackupRequest>,
+    ) -> Result<Response<v1::VerifyBackupReply>, Status> {
+        let request = request.into_inner();
+        self.check(&request.secret)?;
+        let damage = self.backups.verify(&self.node, &request.backup).await?;
+        Ok(Response::new(v1::VerifyBackupReply { damage }))
+    }
+
+    async fn archive_log(
+        &self,
+        request: Request<v1::ArchiveLogRequest>,
+    ) -> Result<Response<v1::ArchiveLogReply>, Status> {
+        let request = request.into_inner();
+        self.check(&request.secret)?;
+        let handle = self.node.shards.get(ShardId(request.shard));
+        let handle = handle.ok_or_else(|| Status::not_found("no such replica here"))?;
+        let shards = self.topology.borrow().shards.len() as u32;
+        archive::archive(&self.backups, &self.node, handle, shards, request)
+            .await
+            .map(Response::new)
+    }
+
+    async fn store_shard(
+        &self,
+        request: Request<v1::StoreShardRequest>,
+    ) -> Result<Response<v1::StoreShardReply>, Status> {
+        let request = request.into_inner();
+        self.check(&request.secret)?;
+        let shard = request.shard;
+        let handle = self.node.shards.get(ShardId(shard));
+        let handle = handle.ok_or_else(|| Status::not_found("no such replica here"))?;
+        let folder = self.data.shard_dir(shard);
+        self.backups.store_shard(&self.node, handle, folder, request).map(Response::new)
+    }
+
+    async fn archive_configuration(
+        &self,
+        request: Request<v1::ArchiveConfigurationRequest>,
+    ) -> Result<Response<v1::ArchiveConfigurationReply>, Status> {
+        let request = request.into_inner();
+        self.check(&request.secret)?;
+        let changed =
+            request.configuration.ok_or_else(|| Status::invalid_argument("it is empty"))?;
+        let topology = Arc::clone(&self.topology.borrow());
+        let changed = self.backups.complete(&topology, changed);
+        self.backups.archive_configuration(&to_hex(&self.node.cluster_id), &changed).await?;
+        Ok(Response::new(v1::ArchiveConfigurationReply {}))
+    }
+
+    async fn store_manifest(
+        &self,
+        request: Request<v1::StoreManifestRequest>,
+    ) -> Result<Response<v1::StoreManifestReply>, Status> {
+        let mut request = request.into_inner();
+        self.check(&request.secret)?;
+        let backup = request.backup.take().ok_or_else(|| Status::invalid_argument("no backup"))?;
+        let topology = Arc::clone(&self.topology.borrow());
+        let manifest = backup::manifest_of(&self.node, &topology, backup, &request);
+        let configuration = request.configuration.map(|it| self.backups.complete(&topology, it));
+        self.backups
+            .store_manifest(&self.node, manifest, configuration, request.keep, &self.events)
+            .await?;
+        Ok(Response::new(v1::StoreManifestReply {}))
+    }
+}
+
+#[tonic::async_trait]
+impl CheckpointSource for Handlers {
+    type PullStream = ReceiverStream<Result<v1::PullChunk, Status>>;
+
+    /// Streams the newest checkpoint at or after the index asked for.
+    async fn pull(
+        &self,
+        request: Request<v1::PullRequest>,
+    ) -> Result<Response<Self::PullStream>, Status> {
+        let request = request.into_inner();
+        self.check(&request.secret)?;
+        let folder = self.data.shard_dir(request.shard);
+        let index = LogIndex(request.index);
+        let metas = checkpoint_files::list(&folder).map_err(|e| Status::internal(e.to_string()))?;
+        let meta = metas.into_iter().find(|meta| meta.index == index);
+        let handle = self.node.shards.get(ShardId(request.shard));
+        let Some(meta) = meta else {
+            // Unless a newer one has taken its place, it would be offered again and again.
+            if let Some(handle) = handle
+                && handle.shared.checkpoints.recorded_index.load(Ordering::Relaxed) == index.0
+            {
+                handle.executor.send(ToExecutor::CheckpointEvent(CheckpointEvent::Damaged(index)));
+            }
+            return Err(Status::not_found(format!("no checkpoint at {index}")));
+        };
+        let executor = handle.map(|handle| handle.executor);
+        let file =
+            std::fs::File::open(checkpoint_files::rdb_path(&folder, index)).map_err(|error| {
+                // Others pass, such as a want of descriptors.
+                let lasts = matches!(Errno::from_io_error(&error), Some(Errno::IO | Errno::ACCESS));
+                if let Some(executor) = executor.as_ref().filter(|_| lasts) {
+                    executor.send(ToExecutor::CheckpointEvent(CheckpointEvent::Damaged(index)));
+                }
+                Status::internal(error.to_string())
+            })?;
+        let (sender, receiver) = mpsc::channel(CHUNKS_AHEAD);
+        tokio::task::spawn_blocking(move || {
+            if send_chunks(file, meta, &sender).is_err()
+                && let Some(executor) = executor
+            {
+                executor.send(ToExecutor::CheckpointEvent(CheckpointEvent::Damaged(index)));
+            }
+        });
+        Ok(Response::new(ReceiverStream::new(receiver)))
+    }
+}
+
+/// All services on one port: tonic's router would bring a web framework along.
+#[derive(Clone)]
+pub(crate) struct Services {
+    control: NodeControlServer<Handlers>,
+    source: CheckpointSourceServer<Handlers>,
+    store: BackupStoreServer<Handlers>,
+    /// This node's id.
+    own: u64,
+    topology: tokio::sync::watch::Receiver<Arc<v1::Topology>>,
+}
+
+impl Services {
+    pub(crate) fn new(control: Handlers) -> Self {
+        let control = Arc::new(control);
+        Self {
+            own: control.node.node.0,
+            topology: control.topology.clone(),
+            control: NodeControlServer::from_arc(Arc::clone(&control))
+                .max_decoding_message_size(REQUEST_BYTES_MAX),
+            store: BackupStoreServer::from_arc(Arc::clone(&control)),
+            source: CheckpointSourceServer::from_arc(control),
+        }
+    }
+
+    /// A name may have led here that was stale. Nodes do not say whom they mean.
+    fn is_for_other_node(&self, request: &http::Request<Body>) -> bool {
+        let meant = request.headers().get(grpc::NODE_HEADER);
+        meant.is_some_and(|meant| *meant != http::HeaderValue::from(self.own))
+    }
+
+    /// Whether it comes from a sentinel that the topology does not have at that address. Copies of the sentinels' folders, such as
+    /// those that a move has left behind, form a second group with the same secret; two that move the same slots lose keys.
+    fn is_of_other_sentinels(&self, request: &http::Request<Body>) -> bool {
+        // Nodes do not say.
+        let Some(sender) = request.headers().get(grpc::SENTINEL_HEADER) else { return false };
+        let is_sender =
+            |it: &v1::SentinelInfo| *sender == grpc::sentinel_header(it.id, &it.api_addr);
+        // New sentinels ask what lost ones knew.
+        !request.uri().path().ends_with("/KnownTopology")
+            && follows_others(&self.topology.borrow(), is_sender)
+    }
+}
+
+/// Whether the topology has sentinels, and the sender is none of them.
+pub(crate) fn follows_others(
+    topology: &v1::Topology,
+    is_sender: impl Fn(&v1::SentinelInfo) -> bool,
+) -> bool {
+    !topology.sentinels.is_empty() && !topology.sentinels.iter().any(is_sender)
+}
+
+impl Service<http::Request<Body>> for Services {
+    type Response = http::Response<Body>;
+    type Error = !;
+    type Future = BoxFuture<Self::Response, Self::Error>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+        if self.is_for_other_node(&request) {
+            let mut refusal =
+                Status::unavailable(format!("its address leads to node {}", self.own));
+            refusal.metadata_mut().insert(grpc::NODE_HEADER, self.own.into());
+            Box::pin(std::future::ready(Ok(refusal.into_http())))
+        } else if self.is_of_other_sentinels(&request) {
+            static COUNT: AtomicU64 = AtomicU64::new(0);
+            let count = COUNT.fetch_add(1, Ordering::Relaxed) + 1;
+            if count.is_power_of_two() {
+                let sentinel = request.headers().get(grpc::SENTINEL_HEADER);
+                tracing::warn!(
+                    ?sentinel,
+                    count,
+                    "a request is refused: the topology has no sentinel at that address"
+                );
+            }
+            let refusal = Status::unavailable("this node follows sentinels at other addresses");
+            Box::pin(std::future::ready(Ok(refusal.into_http())))
+        } else if request.uri().path().starts_with("/holdfast.v1.CheckpointSource/") {
+            self.source.call(request)
+        } else if request.uri().path().starts_with("/holdfast.v1.BackupStore/") {
+            self.store.call(request)
+        } else {
+            // This one also answers "unimplemented" to anything else.
+            self.control.call(request)
+        }
+    }
+}
+
+/// The bytes on this disk are not those that were written, or cannot be read.
+struct Damaged;
+
+fn send_chunks(
+    mut file: std::fs::File,
+    meta: CheckpointFile,
+    chunks: &mpsc::Sender<Result<v1::PullChunk, Status>>,
+) -> Result<(), Damaged> {
+    let total_len = meta.len_bytes;
+    let (mut offset, mut crc) = (0, crc32fast::Hasher::new());
+    loop {
+        let mut data = Vec::with_capacity(CHUNK_BYTES);
+        let chunk = match (&mut file).take(CHUNK_BYTES as u64).read_to_end(&mut data) {
+            Ok(0) if crc.clone().finalize() == meta.crc32 => return Ok(()),
+            Ok(0) => {
+                // Whoever pulls must not take it for a whole one.
+                let _ = chunks.blocking_send(Err(Status::data_loss("the checkpoint is damaged")));
+                return Err(Damaged);
+            }
+            Ok(len) => {
+                crc.update(&data);
+                let crc32 = crc32fast::hash(&data);
+                let total_len = if offset == 0 { total_len } else { 0 };
+                let chunk = v1::PullChunk { offset, data: data.into(), total_len, crc32 };
+                offset += len as u64;
+                chunk
+            }
+            Err(error) => {
+                let _ = chunks.blocking_send(Err(Status::internal(error.to_string())));
+                return Err(Damaged);
+            }
+        };
+        // A receiver that went away pulls again when it wants.
+        if chunks.blocking_send(Ok(chunk)).is_err() {
+            return Ok(());
+        }
+    }
+}

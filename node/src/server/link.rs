@@ -1,0 +1,589 @@
+//! The link protocol's server: two tasks per proxy worker's connection, both on one thread.
+//!
+//! The reader takes what the socket has, finds the whole frames in it, and hands the batch on:
+//! writes as one chunk per shard to the consensus thread (their records copied once, behind room
+//! for the batch header, so that a chunk can become a log entry as it is), reads as one list per
+//! shard to the executor, still in the buffer they were received in. Nothing is sent, locked or
+//! allocated per request.
+
+use crate::link::{self, Link, Replies};
+use crate::memory::pool::{Account, Class};
+use crate::memory::{LONG_WRITE_BYTES, Refusal, admit_long_write};
+use crate::server::script_kill;
+use crate::shared::NodeShared;
+use crate::shared::loops::Told;
+use crate::shared::messages::{ReadBatch, ReadItem, ShardHandle, ToConsensus, ToExecutor};
+use crate::shared::records::{
+    CHUNK_BYTES_MAX, CHUNK_RECORDS_MAX, Reservations, WriteChunk, add_record, put_refusal,
+};
+use anyhow::Context;
+use bytes::{Bytes, BytesMut};
+use holdfast_platform::clock;
+use holdfast_platform::config_file::same_secret;
+use holdfast_platform::door::{Stranger, Strangers, internal_strangers_max};
+use holdfast_platform::faults::{self, Point};
+use holdfast_platform::mtls::{ReadHalf, Role, Stream, WriteHalf};
+use holdfast_platform::socket::{Acceptor, Socket};
+use holdfast_platform::tcp::{Patience, make_room};
+use holdfast_proto::frame::{
+    AnswerStatus, FrameError, LINK_VERSION, LINK_VERSION_MIN, RECORD_HEADER_LEN, ReadOp,
+    RecordHeader, RequestRef, Response, whole_frames_len,
+};
+use holdfast_proto::ids::{LogIndex, NodeId, ShardId, Term, WorkerId};
+use holdfast_proto::topology::Founding;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use tokio::io::AsyncReadExt;
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender};
+
+/// The error for a write that a node has no memory to take just now.
+const TOO_LONG_FOR_MEMORY: &str = "OOM the command is too long for the memory that a node of its shard has left: it is held four times on its way";
+
+/// Room is made in pieces of this size: what a pipelining proxy sends in one turn.
+const READ_BYTES: usize = 256 * 1024;
+/// Reading from a link pauses while this much waits to be written to it: back-pressure reaches the clients through the proxy.
+const QUEUED_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// It also pauses while the memory pool has no room for requests, if a shard holds more than this.
+const SHARD_BYTES_MIN: u64 = CHUNK_BYTES_MAX as u64;
+/// But a shard that commits nothing for so long must not hold up the others. Its writes are answered `Busy` instead.
+const STUCK_AFTER: Duration = Duration::from_millis(200);
+/// A link that needs longer for more than [`QUEUED_BYTES_MAX`] of messages is given up, and they with it: all answers wait behind
+/// them, and their subscribers may have left long ago. Redis disconnects a subscriber who is behind by half as much.
+const MESSAGES_WITHIN: Duration = Duration::from_secs(5);
+const PAUSE: Duration = Duration::from_millis(1);
+/// While a frame is still coming: well within the second after which a proxy calls its link stuck.
+const SIGN_OF_LIFE_EVERY: Duration = Duration::from_millis(250);
+/// One a second, from 2 s of silence on: the link is made anew within the default hold deadline of 10 s.
+const SILENT_LOOKS_MAX: u32 = 6;
+const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A connection whose hello was in order.
+pub(crate) struct Greeted {
+    stream: Stream,
+    /// What came behind the hello.
+    buffer: BytesMut,
+    hello: Hello,
+}
+
+/// Who greets, and what it understands.
+#[derive(Clone, Copy)]
+pub(crate) struct Hello {
+    pub(crate) worker: WorkerId,
+    version: u16,
+    nested_calls: bool,
+    founding: Founding,
+}
+
+/// Accepts connections until the process stops, and passes them on to the threads that [`serve`].
+pub(crate) async fn accept(
+    node: Arc<NodeShared>,
+    listener: Acceptor,
+    threads: Vec<UnboundedSender<Greeted>>,
+) {
+    let strangers = Strangers::new(internal_strangers_max());
+    let threads = Rc::new(threads);
+    loop {
+        match listener.accept().await {
+            Ok(socket) => {
+                let (node, threads) = (Arc::clone(&node), Rc::clone(&threads));
+                let stranger = strangers.admit().await;
+                tokio::task::spawn_local(async move {
+                    match greet(&node, socket, stranger).await {
+                        Ok(greeted) => pass_on(greeted, &threads),
+                        Err(error) => tracing::debug!(error = format!("{error:#}"), "link refused"),
+                    }
+                });
+            }
+            Err(error) => {
+                // Out of descriptors, mostly: give the process a moment to close some.
+                tracing::warn!(%error, "accepting a link failed");
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+        }
+    }
+}
+
+/// A worker's links all go to one thread: so its new one takes the place of the old one in one step.
+fn pass_on(greeted: Greeted, threads: &[UnboundedSender<Greeted>]) {
+    // A thread ends only when the node stops.
+    let _ = threads[greeted.hello.worker.0 as usize % threads.len()].send(greeted);
+}
+
+async fn greet(node: &NodeShared, socket: Socket, stranger: Stranger) -> anyhow::Result<Greeted> {
+    let stream = stranger.during(node.mtls.accept(socket, &[Role::Proxy]));
+    let stream = tokio::time::timeout(HELLO_TIMEOUT, stream).await.context("no hello in time")?;
+    let mut stream = stream.context("others came while it was silent")??;
+    holdfast_platform::tcp::prepare_internal(&stream)?;
+    let mut buffer = BytesMut::new();
+    let hello = stranger.during(read_hello(node, &mut stream, &mut buffer));
+    let hello = tokio::time::timeout(HELLO_TIMEOUT, hello).await.context("no hello in time")?;
+    drop(stranger);
+    match hello.context("others came while it was silent")? {
+        Ok(hello) => Ok(Greeted { stream, buffer, hello }),
+        Err(error) => {
+            let mut refusal = BytesMut::new();
+            let reason = Bytes::from(error.to_string());
+            Response::HelloRefused { reason }.encode(&mut refusal);
+            stream.send(&refusal).await?;
+            Err(error)
+        }
+    }
+}
+
+/// Serves the links that are passed on to this thread.
+pub(crate) async fn serve(node: Arc<NodeShared>, mut arrivals: UnboundedReceiver<Greeted>) {
+    while let Some(greeted) = arrivals.recv().await {
+        let node = Arc::clone(&node);
+        tokio::task::spawn_local(async move {
+            if let Err(error) = run_link(&node, greeted).await {
+                tracing::debug!(error = format!("{error:#}"), "link closed");
+            }
+        });
+    }
+}
+
+async fn run_link(node: &Arc<NodeShared>, greeted: Greeted) -> anyhow::Result<()> {
+    let Greeted { stream, buffer, hello } = greeted;
+    let worker = hello.worker;
+    let (mut read, write) = stream.move_to_current_runtime()?.into_split();
+    let link = welcome(node, hello);
+    tracing::debug!(%worker, "link opened");
+    let write = Arc::new(write);
+    let writer = tokio::task::spawn_local(write_link(
+        Arc::clone(node),
+        Arc::clone(&link),
+        Arc::clone(&write),
+    ));
+    let mut reader = Reader::new(node, &link, worker);
+    let result = tokio::select! {
+        result = reader.run(&mut read, buffer, hello.founding) => result,
+        _ = writer => Ok(()),
+        () = silence(&link, &write) => {
+            tracing::warn!(%worker, "a link on which nothing comes any more is given up");
+            Ok(())
+        }
+    };
+    part(node, &link);
+    result
+}
+
+/// Returns when a link has long brought nothing. Its worker may not notice: to that, messages on the way back are signs of life.
+/// Until then a worker that is heard may take its time to read: messages are lost with the link.
+async fn silence(link: &Link, write: &WriteHalf) {
+    // Counted, not timed, so that a pause of this process is one look.
+    let (mut looks, mut patience) = (0, Patience::default());
+    while looks < SILENT_LOOKS_MAX {
+        tokio::time::sleep(clock::until_next(Duration::from_secs(1))).await;
+        let now = clock::monotonic();
+        looks = if link.has_fallen_silent(now) { looks + 1 } else { 0 };
+        let wanted = if !link.is_alive(now) {
+            Patience::Short
+        } else if link.backlog() > QUEUED_BYTES_MAX {
+            // It is not read from, and only counts as heard.
+            Patience::Long
+        } else {
+            Patience::Endless
+        };
+        patience.change(wanted, write.tcp());
+    }
+}
+
+/// Forgets the link of a worker. Primaries hear of it at once: its clients may have been waiting for elements.
+pub(crate) fn part(node: &NodeShared, link: &Link) {
+    node.links.remove(link);
+    for handle in node.shards.all().iter().filter(|handle| handle.shared.role.is_serving()) {
+        handle.executor.send(ToExecutor::LinkLost);
+    }
+}
+
+/// Opens the link of a worker and says which shards are served here.
+pub(crate) fn welcome(node: &NodeShared, hello: Hello) -> Arc<Link> {
+    let link = node.links.open(hello.worker);
+    if hello.version > LINK_VERSION_MIN {
+        link.want_slow();
+    }
+    if hello.nested_calls {
+        link.want_nested_calls();
+    }
+    link.push_response(&Response::HelloOk { node: node.node });
+    link.push_response(&Response::Follows { version: node.links.followed_version() });
+    for handle in node.shards.all() {
+        if handle.shared.role.is_serving() {
+            let (shard, term) = (handle.shared.shard, handle.shared.role.term());
+            link.push_response(&Response::PrimaryIs { shard, term, node: node.node });
+            // Its end is told only once, and must not come first.
+            node.links.between_broadcasts(|| {
+                if handle.shared.limits.is_out_of_room() {
+                    link.push_response(&Response::OutOfRoom { shard, out: true });
+                }
+            });
+        }
+    }
+    link
+}
+
+async fn read_hello(
+    node: &NodeShared,
+    read: &mut Stream,
+    buffer: &mut BytesMut,
+) -> anyhow::Result<Hello> {
+    while buffer.first_chunk::<4>().is_none_or(|len| {
+        // A hello is 80 bytes; anything long is another protocol.
+        let len = u32::from_le_bytes(*len) as usize;
+        len < 256 && buffer.len() < 4 + len
+    }) {
+        anyhow::ensure!(read.read_buf(buffer).await? > 0, "closed before the hello");
+    }
+    take_hello(node, buffer)
+}
+
+/// Checks the first frame, which is whole, and takes it off.
+pub(crate) fn take_hello(node: &NodeShared, buffer: &mut BytesMut) -> anyhow::Result<Hello> {
+    let whole = whole_frames_len(&buffer[..buffer.len().min(260)])?;
+    anyhow::ensure!(whole > 0, "the first frame is not a hello");
+    let (request, len) = RequestRef::decode(buffer)?;
+    let RequestRef::Hello {
+        version,
+        cluster_id,
+        secret,
+        worker,
+        founding,
+        node: meant,
+        nested_calls,
+    } = request
+    else {
+        anyhow::bail!("the first frame is not a hello");
+    };
+    anyhow::ensure!(
+        (LINK_VERSION_MIN..=LINK_VERSION).contains(&version),
+        "link version {version} is not {LINK_VERSION}"
+    );
+    anyhow::ensure!(*cluster_id == node.cluster_id, "another cluster");
+    anyhow::ensure!(same_secret(secret, &node.secret), "wrong secret");
+    // It would take the place of the worker's real link to this node.
+    let is_meant = [NodeId(0), node.node].contains(&meant);
+    anyhow::ensure!(is_meant, "this is node {:#}", node.node);
+    check_founding(node, founding)?;
+    let _ = buffer.split_to(len);
+    Ok(Hello { worker, version, nested_calls, founding })
+}
+
+/// Nodes, shards and slots epochs of two foundings have the same numbers: the worker would go by the slots and users of another cluster.
+fn check_founding(node: &NodeShared, workers: Founding) -> anyhow::Result<()> {
+    let is_foreign = workers.differs_from(node.links.founding());
+    anyhow::ensure!(!is_foreign, "another bootstrap of the cluster");
+    Ok(())
+}
+
+async fn write_link(node: Arc<NodeShared>, link: Arc<Link>, write: Arc<WriteHalf>) {
+    /// What the writers of all links keep to use again.
+    const SPARE_BYTES: usize = 16 << 20;
+    let mut spare = Vec::new();
+    let writing = async {
+        while let Some(mut parcel) = link.take(spare, &write).await {
+            let unasked_bytes = parcel.unasked_bytes();
+            let sending = link.send(&mut parcel, &write);
+            let sent = if unasked_bytes <= QUEUED_BYTES_MAX {
+                sending.await
+            } else {
+                tokio::time::timeout(MESSAGES_WITHIN, sending).await.unwrap_or_else(|late| {
+                    tracing::warn!(
+                        unasked_bytes,
+                        "a link is too slow for its messages: they are dropped"
+                    );
+                    Err(late.into())
+                })
+            };
+            if sent.is_err() {
+                return;
+            }
+            faults::reach(Point::AfterReply);
+            spare = parcel.frames;
+            link::empty(&mut spare, SPARE_BYTES / node.links.count().max(1));
+        }
+    };
+    tokio::select! {
+        biased;
+        () = writing => {}
+        () = link.end() => {}
+    }
+}
+
+pub(crate) struct Reader<'a> {
+    node: &'a NodeShared,
+    /// For published messages, until they are delivered. They wait for links that are slower than their publishers.
+    messages: Account,
+    link: &'a Arc<Link>,
+    worker: WorkerId,
+    /// One per hosted shard, as of `registry_version`.
+    stages: Vec<Stage>,
+    registry_version: usize,
+    /// Answers that need no other thread: refusals of shards that are not here.
+    refusals: Replies,
+    pongs: Vec<u64>,
+}
+
+/// What one turn of reading gathered for one shard.
+struct Stage {
+    handle: ShardHandle,
+    writes: BytesMut,
+    write_count: u32,
+    reservations: Reservations,
+    /// While it holds too much: what it had applied at the last look, and since when.
+    full_at: Option<(LogIndex, Duration)>,
+    is_stuck: bool,
+    reads: Vec<ReadItem>,
+}
+
+impl<'a> Reader<'a> {
+    pub(crate) fn new(node: &'a NodeShared, link: &'a Arc<Link>, worker: WorkerId) -> Self {
+        Self {
+            messages: Account::new(Class::Requests),
+            node,
+            link,
+            worker,
+            stages: Vec::new(),
+            registry_version: usize::MAX,
+            refusals: Replies::default(),
+            pongs: Vec::new(),
+        }
+    }
+
+    async fn run(
+        &mut self,
+        read: &mut ReadHalf,
+        mut buffer: BytesMut,
+        founding: Founding,
+    ) -> anyhow::Result<()> {
+        let mut last_sign = clock::monotonic();
+        loop {
+            // A new node did not know its own at the hello.
+            check_founding(self.node, founding)?;
+            self.handle(&mut buffer)?;
+            if !buffer.is_empty() {
+                self.give_sign_of_life(&mut last_sign);
+            }
+            while self.must_pause() {
+                // Its silence is of this node's making.
+                self.link.hear(clock::monotonic());
+                if self.has_too_many_messages() {
+                    self.give_sign_of_life(&mut last_sign);
+                }
+                tokio::time::sleep(PAUSE).await;
+                // A replica may have closed.
+                self.refresh();
+            }
+            make_room(&mut buffer, READ_BYTES, || self.node.links.count());
+            if read.read_buf(&mut buffer).await? == 0 {
+                return Ok(());
+            }
+        }
+    }
+
+    /// The proxy's pings are behind the frame that is coming, or behind its messages. If it gave the link up for that, it would send those again.
+    fn give_sign_of_life(&self, last: &mut Duration) {
+        let now = clock::monotonic();
+        if now >= *last + SIGN_OF_LIFE_EVERY {
+            *last = now;
+            self.link.push_response(&Response::Pong { nonce: 0 });
+        }
+    }
+
+    fn must_pause(&mut self) -> bool {
+        let is_any_full = self.stages.iter_mut().fold(false, |any, stage| stage.must_wait() | any);
+        is_any_full || self.link.backlog() > QUEUED_BYTES_MAX || self.has_too_many_messages()
+    }
+
+    fn has_too_many_messages(&self) -> bool {
+        self.messages.is_overdrawn(0)
+    }
+
+    /// Takes all whole frames off the buffer and hands them on.
+    pub(crate) fn handle(&mut self, buffer: &mut BytesMut) -> Result<(), FrameError> {
+        if !buffer.is_empty() {
+            self.link.hear(clock::monotonic());
+        }
+        let whole = whole_frames_len(buffer)?;
+        if whole == 0 {
+            return Ok(());
+        }
+        self.refresh();
+        let frames = buffer.split_to(whole).freeze();
+        let mut at = 0;
+        while at < whole {
+            let (request, len) = RequestRef::decode(&frames[at..])?;
+            at += len;
+            match request {
+                RequestRef::Write { shard, record } => self.stage_write(shard, record)?,
+                RequestRef::Read { shard, header, body } => {
+                    let Some(stage) = stage_of(&mut self.stages, shard) else {
+                        self.refuse(header.tag);
+                        continue;
+                    };
+                    match script_kill::answer(&stage.handle.shared, header.op, body) {
+                        Some((status, reply)) => self.answer(header.tag, status, reply),
+                        None => {
+                            let body = (at - body.len()) as u32..at as u32;
+                            stage.reads.push(ReadItem { header, body });
+                        }
+                    }
+                }
+                RequestRef::Ping { nonce } => {
+                    self.link.note_ping();
+                    self.pongs.push(nonce);
+                }
+                RequestRef::After { unix_ms } => {
+                    self.link.want_moments();
+                    self.node.clock.note_cause(unix_ms);
+                }
+                RequestRef::Register { number, entries } => {
+                    // Ahead of every message that counts what is registered here. (It leaves after
+                    // this turn, when that is done.)
+                    self.link.push_for_writer(&Response::Registered { number });
+                    let subscribers = &self.node.links.subscribers;
+                    subscribers.register(self.worker, self.link.id(), entries)?;
+                }
+                RequestRef::Hello { .. } => return Err(FrameError::UnknownKind(1)),
+            }
+        }
+        self.hand_on(&frames);
+        Ok(())
+    }
+
+    fn stage_write(&mut self, shard: ShardId, record: &[u8]) -> Result<(), FrameError> {
+        let consensus = &self.node.consensus;
+        let Some(stage) = stage_of(&mut self.stages, shard) else {
+            self.refuse(RecordHeader::decode(record)?.tag);
+            return Ok(());
+        };
+        if stage.is_stuck && stage.handle.shared.requests.is_overdrawn(SHARD_BYTES_MIN) {
+            self.answer(RecordHeader::decode(record)?.tag, AnswerStatus::Busy, &[]);
+            return Ok(());
+        }
+        let (mut refusal, mut copies) = (BytesMut::new(), None);
+        // Few records weigh over four times their length.
+        if record.len() >= LONG_WRITE_BYTES / 4
+            && stage.handle.shared.role.is_leader()
+            && let header = RecordHeader::decode(record)?
+            && let bytes @ LONG_WRITE_BYTES.. = weight(record)
+        {
+            let at_followers = stage.handle.shared.peers.followers_memory.load(Ordering::Relaxed);
+            match admit_long_write((header.worker, header.slot, header.seq), bytes, at_followers) {
+                Ok(reservation) => copies = Some(reservation),
+                Err(Refusal::Later) => {
+                    self.answer(header.tag, AnswerStatus::Busy, &[]);
+                    return Ok(());
+                }
+                Err(Refusal::Never) => put_refusal(&header, TOO_LONG_FOR_MEMORY, &mut refusal),
+            }
+        }
+        let record = if refusal.is_empty() { record } else { &refusal[..] };
+        let full = stage.writes.len() + record.len() > CHUNK_BYTES_MAX;
+        if stage.write_count > 0 && (full || stage.write_count == CHUNK_RECORDS_MAX) {
+            consensus.send(ToConsensus::Writes(stage.take_writes()));
+        }
+        if stage.write_count == 0 {
+            stage.writes = WriteChunk::begin(record.len());
+        }
+        add_record(&stage.handle.shared, record, &mut stage.writes)?;
+        stage.write_count += 1;
+        stage.reservations.extend(copies);
+        Ok(())
+    }
+
+    fn hand_on(&mut self, frames: &Bytes) {
+        let mut told = Told::default();
+        let mut reads = self.stages.iter().flat_map(|stage| &stage.reads);
+        let counted = reads
+            .any(|read| read.header.op == ReadOp::Publish)
+            .then(|| self.messages.reserve(frames.len() as u64).attach(frames.clone()));
+        let frames = counted.as_ref().unwrap_or(frames);
+        for stage in &mut self.stages {
+            if stage.write_count > 0 {
+                self.node
+                    .consensus
+                    .send_quietly(ToConsensus::Writes(stage.take_writes()), &mut told);
+            }
+            if !stage.reads.is_empty() {
+                let batch = ReadBatch {
+                    worker: self.worker,
+                    frames: frames.clone(),
+                    items: std::mem::take(&mut stage.reads),
+                };
+                stage.handle.executor.send_quietly(ToExecutor::Reads(batch));
+                stage.handle.turns.help();
+            }
+        }
+        self.refusals.flush();
+        for nonce in self.pongs.drain(..) {
+            self.link.push_response(&Response::Pong { nonce });
+        }
+        self.node.consensus.help(told);
+    }
+
+    fn refuse(&mut self, tag: u64) {
+        self.refusals.refresh(&self.node.links);
+        self.refusals.not_primary(self.worker, tag, Term(0), NodeId(0));
+    }
+
+    /// Answers without the executor.
+    fn answer(&mut self, tag: u64, status: AnswerStatus, reply: &[u8]) {
+        self.refusals.refresh(&self.node.links);
+        self.refusals.answer(self.worker, tag, status, reply);
+    }
+
+    fn refresh(&mut self) {
+        let version = self.node.shards.version();
+        if version == self.registry_version {
+            return;
+        }
+        self.registry_version = version;
+        let stage = |handle| Stage {
+            handle,
+            writes: BytesMut::new(),
+            write_count: 0,
+            reservations: Reservations::new(),
+            full_at: None,
+            is_stuck: false,
+            reads: Vec::new(),
+        };
+        self.stages = self.node.shards.all().into_iter().map(stage).collect();
+    }
+}
+
+impl Stage {
+    fn take_writes(&mut self) -> WriteChunk {
+        let data = std::mem::take(&mut self.writes);
+        let count = std::mem::take(&mut self.write_count);
+        let mut reservations = std::mem::take(&mut self.reservations);
+        reservations.push(self.handle.shared.requests.reserve(data.len() as u64));
+        WriteChunk { shard: self.handle.shared.shard, data, count, reservations }
+    }
+
+    /// Whether the link is to wait for this shard's writes to be committed.
+    fn must_wait(&mut self) -> bool {
+        let shared = &self.handle.shared;
+        if !shared.requests.is_overdrawn(SHARD_BYTES_MIN) {
+            (self.full_at, self.is_stuck) = (None, false);
+            return false;
+        }
+        let (applied, now) = (shared.progress.applied_index(), clock::monotonic());
+        self.full_at.take_if(|(index, _)| *index != applied);
+        self.is_stuck = now >= self.full_at.get_or_insert((applied, now)).1 + STUCK_AFTER;
+        !self.is_stuck
+    }
+}
+
+/// The memory that one copy of a record takes while it is executed: a command's arguments each have a place in a list.
+fn weight(record: &[u8]) -> usize {
+    let digits = record[RECORD_HEADER_LEN..].strip_prefix(b"*").unwrap_or_default().iter();
+    let digits = digits.take(9).take_while(|byte| byte.is_ascii_digit());
+    let arguments = digits.fold(0, |count, digit| count * 10 + usize::from(digit - b'0'));
+    record.len() + arguments * size_of::<&[u8]>()
+}
+
+fn stage_of(stages: &mut [Stage], shard: ShardId) -> Option<&mut Stage> {
+    stages.iter_mut().find(|stage| stage.handle.shared.shard == shard)
+}

@@ -1,0 +1,236 @@
+//! Client tracking at the primary: which workers read which keys, and telling them of changes.
+//!
+//! An invalidation stands in a link's output before the answer to the write that caused it, and
+//! behind the answers to the reads that it is about. The memory is the replica's own and ends with
+//! its leadership; the workers have their clients forget everything when a primary changes.
+
+use crate::link::{Replies, Ticket};
+use crate::memory::growth_bytes_max;
+use bytes::BufMut;
+use holdfast_engine::{Effect, Engine};
+use holdfast_platform::names::{Aging, PREFIX_STEPS_MAX};
+use holdfast_proto::command;
+use holdfast_proto::frame::push::{begin_invalidate, finish_invalidate};
+use holdfast_proto::ids::WorkerId;
+use smallvec::SmallVec;
+use std::collections::BTreeMap;
+
+/// Of the names and readers of tracked keys together; `tracking-table-max-keys` bounds only their number.
+const NAMES_BYTES_MAX: usize = 64 << 20;
+
+/// With what a key takes besides its name, those of all shards have no more than this part of a node's memory: `maxmemory` does not
+/// count them, and one node may lead all.
+const MEMORY_PART: u64 = 16;
+const KEY_BYTES: usize = 80;
+/// So much of one record is told however little memory is left: to have all forgotten takes nearly as much.
+const FEW_NAMES_BYTES: usize = 4096;
+
+type Readers = SmallVec<WorkerId, 2>;
+
+/// What counts of a key besides [`KEY_BYTES`].
+fn bytes_of(key: &[u8], readers: &Readers) -> usize {
+    key.len() + if readers.spilled() { readers.capacity() * size_of::<WorkerId>() } else { 0 }
+}
+
+#[derive(Default)]
+pub(crate) struct Tracked {
+    keys: Aging<Box<[u8]>, Readers>,
+    bytes: usize,
+    /// All that may be among the readers.
+    workers: Vec<WorkerId>,
+}
+
+impl Tracked {
+    pub(in crate::shard) fn is_empty(&self) -> bool {
+        self.keys.is_empty()
+    }
+
+    pub(in crate::shard) fn len(&self) -> usize {
+        self.keys.len()
+    }
+
+    pub(in crate::shard) fn clear(&mut self) {
+        *self = Self::default();
+    }
+
+    fn add(&mut self, key: &[u8], worker: WorkerId) {
+        let readers = self.keys.touch(key.into());
+        if !readers.contains(&worker) {
+            self.bytes -= if readers.is_empty() { 0 } else { bytes_of(key, readers) };
+            readers.push(worker);
+            self.bytes += bytes_of(key, readers);
+        }
+        if !self.workers.contains(&worker) {
+            self.workers.push(worker);
+        }
+    }
+
+    /// Forgets what others than these have read. The keys are looked through only when one has gone.
+    fn keep_readers(&mut self, present: &[WorkerId]) {
+        if self.workers.extract_if(.., |worker| !present.contains(worker)).count() == 0 {
+            return;
+        }
+        self.keys.retain(|key, readers| {
+            readers.retain(|worker| present.contains(worker));
+            if readers.is_empty() {
+                self.bytes -= bytes_of(key, readers);
+            }
+            !readers.is_empty()
+        });
+    }
+
+    fn remove(&mut self, key: &[u8]) -> Readers {
+        self.keys
+            .remove(key)
+            .inspect(|readers| self.bytes -= bytes_of(key, readers))
+            .unwrap_or_default()
+    }
+
+    /// Gives a key up if there are too many. `keys_max` 0: any number. `memory_bytes`: the node's, divided by the shards.
+    fn surplus(&mut self, keys_max: usize, memory_bytes: u64) -> Option<(Box<[u8]>, Readers)> {
+        let fits = (self.bytes + self.len() * KEY_BYTES) as u64 <= memory_bytes / MEMORY_PART;
+        if fits && self.bytes <= NAMES_BYTES_MAX && (keys_max == 0 || self.len() <= keys_max) {
+            return None;
+        }
+        self.keys.pop_old().inspect(|(key, readers)| self.bytes -= bytes_of(key, readers))
+    }
+}
+
+impl super::Notifier {
+    /// A tracked read was served.
+    pub(in crate::shard) fn remember_reader(
+        &mut self,
+        engine: &mut Engine,
+        replies: &mut Replies,
+        newest: Option<Ticket>,
+        worker: WorkerId,
+        body: &[u8],
+    ) {
+        let args = crate::shard::resp::args_of(body);
+        let Some(&name) = args.first() else { return };
+        let Ok(spec) = command::resolve(name, args.get(1).copied()) else { return };
+        let Ok(positions) = command::keys(spec, &args) else { return };
+        for position in positions.iter() {
+            self.tracked.add(args[position.index as usize], worker);
+        }
+        let (keys_max, memory_bytes) = self.tracking_limits;
+        let holding = replies.holding();
+        while let Some((key, readers)) = self.tracked.surplus(keys_max, memory_bytes) {
+            // Behind the answers to the reads of that key.
+            replies.hold(newest);
+            readers.iter().for_each(|&worker| self.invalidate(replies, worker, 0, &[&key]));
+        }
+        replies.hold(holding);
+        self.watch_for_others(engine);
+    }
+
+    /// A worker that has lost its link has had its clients forget everything.
+    pub(in crate::shard) fn forget_absent_readers(
+        &mut self,
+        engine: &mut Engine,
+        replies: &Replies,
+    ) {
+        if !self.tracked.is_empty() {
+            self.tracked.keep_readers(&replies.workers());
+            self.watch_for_others(engine);
+        }
+    }
+
+    /// Tells the workers which of their keys changed; `cause` is the worker and the tag of the record.
+    pub(in crate::shard) fn deliver_invalidations(
+        &mut self,
+        replies: &mut Replies,
+        effects: &[Effect],
+        cause: (WorkerId, u64),
+    ) {
+        // Each worker has its own tags.
+        let cause = |worker| if worker == cause.0 { cause.1 } else { 0 };
+        let mut told: BTreeMap<WorkerId, Vec<&[u8]>> = BTreeMap::new();
+        let (mut all, mut steps) = (false, 0);
+        for effect in effects {
+            // As with messages, the record is not to blame for how long this takes.
+            self.shared.marker.step();
+            match effect {
+                Effect::Changed { .. } if steps > PREFIX_STEPS_MAX => all = true,
+                Effect::AllChanged => all = true,
+                Effect::Changed { key } => {
+                    let readers = self.tracked.remove(key);
+                    let mut receivers = SmallVec::new();
+                    self.node.links.subscribers.prefix_receivers(key, &mut steps, &mut receivers);
+                    for worker in readers.into_iter().chain(receivers) {
+                        let keys = told.entry(worker).or_default();
+                        if keys.last() != Some(&&key[..]) {
+                            keys.push(key);
+                        }
+                    }
+                }
+                _ => {}
+            }
+        }
+        // Each worker gets a copy.
+        let bytes: usize = told.values().flatten().map(|key| key.len()).sum();
+        let held = bytes + replies.unasked().held;
+        if all || (bytes > FEW_NAMES_BYTES && held as u64 > growth_bytes_max() / 4) {
+            self.tracked.clear();
+            replies.refresh(&self.node.links);
+            for worker in replies.workers() {
+                self.invalidate(replies, worker, cause(worker), &[]);
+            }
+            return;
+        }
+        for (worker, keys) in told {
+            self.invalidate(replies, worker, cause(worker), &keys);
+        }
+    }
+
+    fn invalidate(&self, replies: &mut Replies, worker: WorkerId, cause: u64, keys: &[&[u8]]) {
+        replies.refresh(&self.node.links);
+        let Some(out) = replies.output(worker) else { return };
+        let start = begin_invalidate(out, cause);
+        for key in keys {
+            out.put_u32_le(key.len() as u32);
+            out.put_slice(key);
+        }
+        finish_invalidate(out, start);
+        let bytes = out.len() - start;
+        replies.count_unasked(worker, bytes);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keys_are_bounded_in_number_and_in_bytes() {
+        let mut tracked = Tracked::default();
+        for (byte, worker) in (0..10).chain(0..2).zip(1..) {
+            tracked.add(&vec![byte; NAMES_BYTES_MAX / 8], WorkerId(worker));
+        }
+        let given_up = [(0, u64::MAX), (3, u64::MAX), (3, 256 << 20)].map(|(keys_max, memory)| {
+            std::iter::from_fn(|| tracked.surplus(keys_max, memory)).count()
+        });
+        assert_eq!(given_up, [2, 5, 2]);
+    }
+
+    #[test]
+    fn readers_count_too() {
+        let mut tracked = Tracked::default();
+        (1..=64).for_each(|worker| tracked.add(b"key", WorkerId(worker)));
+        assert!(tracked.surplus(0, 500 * MEMORY_PART).is_some());
+        assert_eq!(tracked.bytes, 0);
+    }
+
+    #[test]
+    fn what_only_absent_workers_have_read_is_forgotten() {
+        let mut tracked = Tracked::default();
+        for (key, worker) in [("own", 1), ("shared", 1), ("shared", 2), ("other", 2)] {
+            tracked.add(key.as_bytes(), WorkerId(worker));
+        }
+        tracked.keep_readers(&[WorkerId(2), WorkerId(3)]);
+        assert_eq!((tracked.len(), tracked.bytes), (2, "sharedother".len()));
+        assert_eq!(tracked.remove(b"shared")[..], [WorkerId(2)]);
+        tracked.keep_readers(&[]);
+        assert_eq!((tracked.len(), tracked.bytes), (0, 0));
+    }
+}

@@ -1,0 +1,83 @@
+//! Keeps the shards of a node from making long replies, or other large allocations, all at once.
+//!
+//! What a request takes is only known afterwards. So an executor reserves what its requests have taken lately, and they
+//! wait unexecuted while the pool has no room for that. Shards whose requests take little reserve nothing.
+
+use crate::memory::pool::{Account, Reservation};
+use crate::memory::transient::{self, Gauge};
+use holdfast_platform::clock;
+use std::time::Duration;
+
+/// One more executor is admitted after so long, because the others may be in long scripts, or their links slow.
+const PATIENCE: Duration = Duration::from_secs(1);
+/// A peak is expected again for so long.
+const REMEMBERED_FOR: Duration = Duration::from_secs(60);
+
+pub(in crate::shard) struct Admission {
+    /// Of all executors of the node.
+    account: Account,
+    gauge: Gauge,
+    /// The most that a recent request has taken, and when.
+    peak: (u64, Duration),
+    reservation: Option<Reservation>,
+    waiting_since: Option<Duration>,
+}
+
+impl Admission {
+    pub(in crate::shard) fn new(account: Account, gauge: Gauge) -> Self {
+        Self { account, gauge, peak: Default::default(), reservation: None, waiting_since: None }
+    }
+
+    /// Whether requests may be executed until the next [`Self::release`], on a shard with so much data.
+    #[inline]
+    pub(in crate::shard) fn admit(&mut self, data_bytes: u64) -> bool {
+        // A long value may be read at any time, however long ago it was written or loaded.
+        let bytes = self.peak.0.max(transient::largest_block().min(data_bytes));
+        bytes == 0 || self.reservation.is_some() || self.reserve(bytes)
+    }
+
+    /// After a request. Returns whether it has taken much.
+    #[inline]
+    pub(in crate::shard) fn end_request(&mut self) -> bool {
+        let bytes = self.gauge.take();
+        if bytes > self.peak.0 / 2 {
+            self.peak = (bytes.max(self.peak.0), clock::monotonic());
+        }
+        bytes > 0
+    }
+
+    /// The replies have been handed on, and have reservations of their own.
+    #[inline]
+    pub(in crate::shard) fn release(&mut self) {
+        self.reservation = None;
+    }
+
+    fn reserve(&mut self, bytes: u64) -> bool {
+        let now = clock::monotonic();
+        if now >= self.peak.1 + REMEMBERED_FOR {
+            self.peak.0 = 0;
+        }
+        let since = self.waiting_since.unwrap_or(now);
+        self.reservation = self.account.try_admit(bytes, since, PATIENCE);
+        self.waiting_since = self.reservation.is_none().then_some(since);
+        self.reservation.is_some()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::memory::pool::{Class, Pool};
+
+    #[test]
+    fn shards_with_large_requests_take_turns_and_others_never_wait() {
+        let account = Pool::for_test(3200, 1000).account(Class::Replies);
+        let [mut first, mut second, mut small] = [150, 150, 0].map(|bytes| Admission {
+            peak: (bytes, clock::monotonic()),
+            ..Admission::new(account.clone(), Gauge::default())
+        });
+        assert!(first.admit(0) && !second.admit(0) && small.admit(0) && first.admit(0));
+        first.release();
+        assert!(second.admit(0));
+    }
+}

@@ -1,0 +1,167 @@
+//! What the threads of a node see of each other besides their mailboxes.
+
+pub(crate) mod attempt;
+pub(crate) mod cluster_clock;
+pub(crate) mod loops;
+pub(crate) mod messages;
+pub(crate) mod records;
+pub(crate) mod replica;
+
+use crate::link::LinkTable;
+use crate::shared::cluster_clock::ClusterClock;
+use crate::shared::loops::Loops;
+use crate::shared::messages::ShardHandle;
+use crate::storage::checkpoint_disk::CheckpointDisk;
+use crate::sync::lock::lock;
+use holdfast_consensus::log::writer::LogWriterHandle;
+use holdfast_engine::EngineLimits;
+use holdfast_platform::mtls::Mtls;
+use holdfast_platform::room::Room;
+use holdfast_proto::ids::{NodeId, RaftId, ShardId};
+use holdfast_proto::v1;
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicI32, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
+
+/// Of the whole process.
+pub(crate) struct NodeShared {
+    pub(crate) cluster_id: [u8; 16],
+    pub(crate) secret: [u8; 32],
+    pub(crate) mtls: Mtls,
+    pub(crate) node: NodeId,
+    /// Counts the starts on this data directory.
+    pub(crate) incarnation: u64,
+    /// The highest behaviour level that this build knows; the simulation plays others too.
+    pub(crate) level: u16,
+    /// The most that one script may add to the log.
+    pub(crate) effects_bytes_max: u64,
+    /// What the process may use.
+    pub(crate) memory_bytes: u64,
+    /// What its executors have reserved for the requests that they execute.
+    pub(crate) executing: crate::memory::pool::Account,
+    pub(crate) read_budget: holdfast_consensus::ReadBudget,
+    /// For the sentinels to remember; see [`crate::host::age`].
+    pub(crate) folder_age: Mutex<Option<v1::FolderAge>>,
+    /// Has [`crate::host::gossip`] ask the other nodes.
+    pub(crate) misses_topology: tokio::sync::Notify,
+    /// See [`crate::host::age::Age::put_back_up_to`].
+    pub(crate) put_back_up_to: RaftId,
+    pub(crate) clock: ClusterClock,
+    pub(crate) consensus: Loops,
+    pub(crate) links: LinkTable,
+    pub(crate) shards: Registry,
+    pub(crate) log: LogWriterHandle,
+    pub(crate) checkpoints: Box<dyn CheckpointDisk>,
+    /// Held while an entry is applied that may have ended the last process: one at a time.
+    pub(crate) suspect: Mutex<()>,
+    /// The persistence mode that the log writer was last told.
+    pub(crate) persistence: AtomicI32,
+    /// What the host has proposed last; executors hear of it later. Held while limits are proposed, so that older ones
+    /// never follow newer ones into a log.
+    pub(crate) limits: Mutex<Option<EngineLimits>>,
+    pub(crate) room: Arc<Room>,
+    pub(crate) stop: Stop,
+}
+
+/// The replicas that this process hosts; other threads keep a copy and look at the version.
+#[derive(Default)]
+pub(crate) struct Registry {
+    version: AtomicUsize,
+    shards: Mutex<BTreeMap<ShardId, ShardHandle>>,
+    /// Removed, and their executors may still be at something that never ends.
+    closing: Mutex<BTreeMap<ShardId, ShardHandle>>,
+}
+
+impl Registry {
+    pub(crate) fn insert(&self, handle: ShardHandle) {
+        lock(&self.shards).insert(handle.shared.shard, handle);
+        self.version.fetch_add(1, Ordering::Release);
+    }
+
+    pub(crate) fn remove(&self, shard: ShardId) -> Option<ShardHandle> {
+        let removed = lock(&self.shards).remove(&shard);
+        self.version.fetch_add(1, Ordering::Release);
+        removed
+    }
+
+    /// Removes one that is [watched](Self::watched) until its executor [has ended](Self::closed).
+    pub(crate) fn close(&self, shard: ShardId) {
+        if let Some(handle) = self.remove(shard) {
+            handle.shared.closed.store(true, Ordering::Relaxed);
+            lock(&self.closing).insert(shard, handle);
+        }
+    }
+
+    pub(crate) fn closed(&self, shard: ShardId) {
+        lock(&self.closing).remove(&shard);
+    }
+
+    /// All that have an executor.
+    pub(crate) fn watched(&self) -> Vec<ShardHandle> {
+        let mut all = self.all();
+        all.extend(lock(&self.closing).values().cloned());
+        all
+    }
+
+    pub(crate) fn get(&self, shard: ShardId) -> Option<ShardHandle> {
+        lock(&self.shards).get(&shard).cloned()
+    }
+
+    pub(crate) fn all(&self) -> Vec<ShardHandle> {
+        lock(&self.shards).values().cloned().collect()
+    }
+
+    /// The memory that all replicas count as theirs.
+    pub(crate) fn used_memory(&self) -> u64 {
+        lock(&self.shards).values().map(|it| it.shared.data.used_bytes()).sum()
+    }
+
+    /// Changes whenever a replica comes or goes.
+    pub(crate) fn version(&self) -> usize {
+        self.version.load(Ordering::Acquire)
+    }
+}
+
+/// Ends the process: by a signal, or for a reason that must be in the log.
+#[derive(Clone)]
+pub(crate) struct Stop(tokio::sync::watch::Sender<Option<StopReason>>);
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum StopReason {
+    /// Asked for: a clean end.
+    Asked,
+    /// Going on would break a promise (a failed fsync): exit code 1.
+    Fatal(String),
+}
+
+impl Stop {
+    pub(crate) fn new() -> Self {
+        Self(tokio::sync::watch::Sender::new(None))
+    }
+
+    /// The first reason counts.
+    pub(crate) fn stop(&self, reason: StopReason) {
+        self.0.send_if_modified(|current| {
+            let first = current.is_none();
+            if first {
+                *current = Some(reason);
+            }
+            first
+        });
+    }
+
+    pub(crate) fn fatal(&self, reason: impl Into<String>) {
+        let reason = reason.into();
+        tracing::error!(%reason, "this node stops");
+        self.stop(StopReason::Fatal(reason));
+    }
+
+    pub(crate) fn reason(&self) -> Option<StopReason> {
+        self.0.borrow().clone()
+    }
+
+    pub(crate) async fn stopped(&self) {
+        // An error would mean that the sender is gone; it is in `self`.
+        let _ = self.0.subscribe().wait_for(Option::is_some).await;
+    }
+}

@@ -1,0 +1,71 @@
+//! A log that is applied outside of an executor: the archive of a lost copy, or the log of a former one.
+//!
+//! The replica that wrote it has been repacked on the way. Without the same, a node of its size would be killed at each try.
+
+use crate::memory;
+use crate::memory::packing::Packing;
+use crate::storage::checkpoint_disk::Scratch;
+use crate::storage::checkpoint_files::Writer;
+use anyhow::Context;
+use holdfast_engine::replay::{Replay, ReplayError};
+use holdfast_proto::ids::ShardId;
+use std::path::Path;
+
+#[derive(Debug, thiserror::Error)]
+#[error("defragment the state")]
+pub(crate) struct NotRepacked;
+
+pub(crate) struct LongReplay<'a> {
+    /// For a file of the state's size.
+    folder: &'a Path,
+    shard: ShardId,
+    /// From the first entry on.
+    packing: Option<Packing>,
+}
+
+impl<'a> LongReplay<'a> {
+    pub(crate) fn new(folder: &'a Path, shard: ShardId) -> Self {
+        Self { folder, shard, packing: None }
+    }
+
+    /// Lets `apply` apply one entry.
+    pub(crate) fn step(
+        &mut self,
+        replay: &mut Replay,
+        apply: impl FnOnce(&mut Replay) -> Result<bool, ReplayError>,
+    ) -> anyhow::Result<()> {
+        let Some(limit) = memory::limit_bytes() else {
+            return Ok(apply(replay).map(drop)?);
+        };
+        let packing = self.packing.get_or_insert_with(|| Packing::of(replay.engine()));
+        apply(replay)?;
+        let engine = replay.engine();
+        packing.look((engine.growth(), engine.memory_used() as u64), limit);
+        let is_due = memory::waste().is_some() && packing.has_changed(engine);
+        if is_due && Packing::has_room(engine, limit) {
+            self.repack(replay).context(NotRepacked)?;
+            self.packing = None;
+        }
+        Ok(())
+    }
+
+    fn repack(&self, replay: &mut Replay) -> anyhow::Result<()> {
+        let shard = self.shard;
+        tracing::warn!(%shard, "deleted values have fragmented the memory: the state is defragmented");
+        let written = Writer::create(self.folder, &format!("repacked-{shard}"))
+            .and_then(|mut writer| replay.write_file(|slice| writer.write(slice)).map(|()| writer));
+        // The memory may do all the same, and the disk for the final state.
+        let Ok(writer) = written.inspect_err(
+            |error| tracing::error!(%shard, %error, "the state cannot be defragmented"),
+        ) else {
+            return Ok(());
+        };
+        replay.reload(|config| {
+            memory::trim();
+            Scratch::load(&writer, config)
+        })?;
+        memory::note_repacked();
+        memory::look();
+        Ok(())
+    }
+}
