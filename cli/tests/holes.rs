@@ -144,7 +144,7 @@ async fn small_cluster(folder: &Path, shards: u32) -> Cluster {
     Cluster::start_in(folder, &clusters::options(shards, 1), &environment).await.unwrap()
 }
 
-/// As an operator may, and as it is below behaviour level 28.
+/// As an operator may.
 async fn let_scripts_hold_much(cluster: &Cluster) {
     let mut client = cluster.connect().await.unwrap();
     let long = format!("return 1 --{}", "x".repeat(3 << 20));
@@ -309,8 +309,7 @@ async fn a_restart_after_large_scripts_on_all_shards_ends_no_node() {
 
 #[tokio::test]
 async fn nor_one_after_each_was_beyond_its_share() {
-    let take = "redis.call('SET', KEYS[1], 'x') \
-        for i = 1, 60 do redis.call('APPEND', KEYS[1], string.rep('x', 1000000)) end";
+    let take = "redis.call('SETRANGE', KEYS[1], 60000000, 'x')";
     let free = "redis.call('DEL', KEYS[1]) redis.call('INCR', KEYS[1])";
     replay_on_each_shard(6, &[take, free]).await;
 }
@@ -433,7 +432,7 @@ async fn large_scripts_of_many_shards_end_no_node() {
     let hold =
         "local t = {} for i = 1, 400 do t[i] = ('x'):rep(1e5) .. i end for i = 1, 1e7 do end";
     let count = "redis.call('INCR', KEYS[1])";
-    // On trial, and from the log at once.
+    // Before its first write, and after it.
     for (script, expected) in
         [(format!("{hold} return {count}"), 1), (format!("local n = {count} {hold} return n"), 2)]
     {
@@ -447,7 +446,7 @@ async fn large_scripts_of_many_shards_end_no_node() {
             client.flush().await.unwrap();
         }
         for client in &mut clients {
-            // A slow machine does not get through all before their deadline.
+            // Some are stopped for memory, and a slow machine does not get through all before their deadline.
             let reply = client.reply().await.unwrap();
             let is_counted = matches!(reply, Value::Integer(count) if count <= expected);
             assert!(

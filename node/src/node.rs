@@ -209,6 +209,7 @@ impl Node {
         let (log, stored) = open_log(&data, mode, &consensus, &room, has_other_copies)?;
         data.claim_log(&instance)?;
         let memory_bytes = memory::limit().bytes;
+        crate::memory::pool::begin(memory_bytes);
         let shared = Arc::new(NodeShared {
             executing: Account::new(Class::Replies),
             read_budget: holdfast_consensus::ReadBudget::new(

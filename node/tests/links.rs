@@ -351,3 +351,36 @@ fn a_link_whose_pings_stop_coming_is_given_up() {
     let end = std::iter::repeat_with(|| link.receive(PATIENCE)).find_map(Result::err).unwrap();
     assert_eq!(end.kind(), std::io::ErrorKind::UnexpectedEof);
 }
+
+#[test]
+fn writes_that_pile_up_for_one_shard_are_refused_and_hold_up_no_other() {
+    let mut cluster = Cluster::prepare(1, 0, 2, PersistenceMode::AofEverysec);
+    cluster.memory_mb = Some(128);
+    cluster.start_node(1);
+    Client::new(&cluster.topology, 2, 2).read(&[b"DBSIZE"]);
+    let mut client = Client::new(&cluster.topology, 1, 1);
+    client.write(&[b"INCR", b"n"]);
+    let (mut frames, value) = (bytes::BytesMut::new(), vec![b'v'; 500_000]);
+    client.next_write(b"n", &[b"EVAL", b"while true do end", b"1", b"n"]).encode(&mut frames);
+    (0..40).for_each(|_| client.next_write(b"n", &[b"SET", b"n", &value]).encode(&mut frames));
+    let read = ReadRequest {
+        shard: ShardId(2),
+        flags: 0,
+        db: 0,
+        slot: Slot::default(),
+        tag: u64::MAX,
+        depends_on_slot: Slot::default(),
+        depends_on_seq: 0,
+        op: ReadOp::Command,
+        body: b"*1\r\n$6\r\nDBSIZE\r\n"[..].into(),
+    };
+    let link = client.link.as_mut().unwrap();
+    link.send_bytes(&frames).unwrap();
+    link.send(&Request::Read(read)).unwrap();
+    let told = std::iter::repeat_with(|| link.receive(PATIENCE).unwrap());
+    let before = told.take_while(|it| !matches!(it, Response::Answer { tag: u64::MAX, .. }));
+    // With an error it would be the BUSY that a script causes after five seconds.
+    let is_refusal = |it: &Response| matches!(it, Response::Answer { status: AnswerStatus::Busy, payload, .. } if payload.is_empty());
+    assert!(before.filter(is_refusal).count() >= 20);
+    assert!(cluster.metric(1, "holdfast_queued_write_bytes") < 10 << 20);
+}

@@ -159,6 +159,18 @@ pub(crate) fn look() {
     }
 }
 
+/// Before so many bytes are reserved. If that is much, the pool should not go by a measurement that is old.
+pub(crate) fn measure_for(bytes: u64) {
+    static MEASURED_AT: Mutex<Duration> = Mutex::new(Duration::ZERO);
+    if limit_bytes().is_some_and(|limit| bytes >= limit / 64)
+        && let Ok(mut measured_at) = MEASURED_AT.try_lock()
+        && clock::monotonic() >= *measured_at + 5 * pool::POLL
+    {
+        *measured_at = clock::monotonic();
+        Level::of(&Pool::find()).publish_free();
+    }
+}
+
 /// For a write of so many bytes, which the process holds once already. `at_followers`: the least of their [`left_beside`].
 pub(crate) fn admit_long_write(
     name: WriteName,

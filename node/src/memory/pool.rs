@@ -18,7 +18,7 @@ const BACKGROUND_POLL: Duration = Duration::from_millis(10);
 /// The part of the free memory that one class may take. Buffers are copied on their way, and data grow meanwhile.
 const BORROWED_PART: u64 = 3;
 
-/// It has no limit until the allocator's thread has measured one, and so none in a simulation.
+/// It has no limit until a node starts or the allocator's thread measures one, and so none in a simulation.
 pub(super) static POOL: Pool = Pool::new();
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,6 +45,13 @@ impl Class {
 /// The bound of one replica's queues and reused buffers, in a node with so much memory and so many replicas.
 pub(crate) fn queue_bytes(memory_bytes: u64, replicas: u64) -> u64 {
     (Class::Replication.guaranteed_bytes(memory_bytes) / replicas).clamp(256 << 10, 256 << 20)
+}
+
+/// For a node that starts. Until its free memory is measured, each class has its minimum.
+pub(crate) fn begin(memory_bytes: u64) {
+    if POOL.memory_bytes.load(Ordering::Relaxed) == 0 {
+        POOL.note_free(memory_bytes, 0);
+    }
 }
 
 pub(crate) struct Pool {

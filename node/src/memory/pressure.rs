@@ -111,6 +111,11 @@ impl Level {
         self.thousandths() >= 800
     }
 
+    pub(super) fn publish_free(self) {
+        GROWTH_BYTES_MAX.store(self.growth_bytes_max(), Ordering::Relaxed);
+        super::pool::POOL.note_free(self.limit, self.free_bytes());
+    }
+
     /// Without a sixteenth, which is kept for what nobody counts.
     fn free_bytes(self) -> u64 {
         (self.limit / 16 * 15).saturating_sub(self.taken)
@@ -166,9 +171,9 @@ impl Pressure {
         let is_short = nearness >= Some(Waste::Pressing);
         let waiting = if is_short { level.limit / 64 } else { u64::MAX };
         WAITING_BYTES_MAX.store(waiting, Ordering::Relaxed);
-        GROWTH_BYTES_MAX.store(level.growth_bytes_max(), Ordering::Relaxed);
+
         LIMIT_BYTES.store(level.limit, Ordering::Relaxed);
-        super::pool::POOL.note_free(level.limit, level.free_bytes());
+        level.publish_free();
         if !level.is_high() {
             HAS_HOLES.store(false, Ordering::Relaxed);
         }

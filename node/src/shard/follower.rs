@@ -57,7 +57,7 @@ impl Executor {
             if let Some(before) = used_before {
                 self.engine.collect_garbage_for(self.engine.memory_used().saturating_sub(before));
             }
-            // The next record has as long as it had on the primary, where it may have come in a turn of its own.
+            // A replay may fill or fragment the memory within one turn.
             if entries.len() > 0 {
                 self.publish_memory();
                 self.look_for_passed_excess();

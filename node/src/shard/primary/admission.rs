@@ -10,6 +10,8 @@ use std::time::Duration;
 
 /// One more executor is admitted after so long, because the others may be in long scripts, or their links slow.
 const PATIENCE: Duration = Duration::from_secs(1);
+/// A batch reserves its replies from here on.
+const LONG_REPLIES_BYTES: usize = 1 << 20;
 /// A peak is expected again for so long.
 const REMEMBERED_FOR: Duration = Duration::from_secs(60);
 
@@ -46,6 +48,17 @@ impl Admission {
         bytes > 0
     }
 
+    /// The present batch has made so many bytes of replies. Returns whether it may go on.
+    #[inline]
+    pub(in crate::shard) fn hold_replies(&mut self, bytes: usize) -> bool {
+        if bytes < LONG_REPLIES_BYTES {
+            return true;
+        }
+        let reservation = self.reservation.get_or_insert_with(|| self.account.reserve(0));
+        reservation.resize(bytes as u64 + self.peak.0);
+        !self.account.is_overdrawn(0)
+    }
+
     /// The replies have been handed on, and have reservations of their own.
     #[inline]
     pub(in crate::shard) fn release(&mut self) {
@@ -57,6 +70,7 @@ impl Admission {
         if now >= self.peak.1 + REMEMBERED_FOR {
             self.peak.0 = 0;
         }
+        crate::memory::measure_for(bytes);
         let since = self.waiting_since.unwrap_or(now);
         self.reservation = self.account.try_admit(bytes, since, PATIENCE);
         self.waiting_since = self.reservation.is_none().then_some(since);

@@ -164,7 +164,9 @@ impl Executor {
         for replay::Record { number, header: request, body } in records.map_while(Result::ok) {
             lookahead.advance(&self.engine);
             let is_late = clock - begun > LONG_BATCH && may_run_script(request.op, body);
-            if is_late || self.engine.is_stale() {
+            let lacks_memory = request.worker != WorkerId::SHARD
+                && !self.memory.admission.hold_replies(self.outcomes.buf.len());
+            if is_late || lacks_memory || self.engine.is_stale() {
                 execution.skip(&request);
                 self.replies.busy(request.worker, request.tag);
                 continue;
