@@ -4,7 +4,7 @@
 
 use crate::clusters::options;
 use crate::resharding::{client, order, pipeline};
-use holdfast_chaos_tests::harness::Cluster;
+use holdfast_chaos_tests::harness::{Cluster, ClusterOptions};
 use holdfast_cli::client::Connection;
 use holdfast_proto::resp::reply::Value;
 use rustix::process::Signal;
@@ -87,4 +87,23 @@ async fn reads_over_shards_see_one_instant() {
     let last = replies(&mut main, last).await;
     assert_eq!(last[1], Value::Array(Vec::new()), "no copy outlives its command");
     assert!(last[3].as_bytes().unwrap().ends_with(b"a common hash tag"));
+}
+
+#[tokio::test]
+async fn reads_over_shards_end_while_commits_take_longer_than_a_hold() {
+    let folder = tempfile::tempdir().unwrap();
+    let options = ClusterOptions { persistence: "aof-always".to_owned(), ..options(2, 1) };
+    let cluster = Cluster::start_after_boot(folder.path(), &options, "1").await.unwrap();
+    cluster.names("node").iter().for_each(|node| cluster.inject(node, "slow-sync 150").unwrap());
+    let stop = Cell::new(false);
+    let read = async {
+        let mut client = client(&cluster, "1").await;
+        replies(&mut client, "INCR {a}hot; INCR {b}hot").await;
+        for reply in replies(&mut client, &["MGET {a}hot {b}hot"; 5].join("; ")).await {
+            assert!(matches!(reply, Value::Array(_)), "{reply:?}");
+        }
+        stop.set(true);
+    };
+    let churn = |key| churn(&cluster, key, &stop);
+    tokio::join!(read, churn("{a}hot"), churn("{a}hot"), churn("{b}hot"), churn("{b}hot"));
 }

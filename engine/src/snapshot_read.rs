@@ -28,7 +28,9 @@ impl Engine {
         if question.trailer.step == Step::Evaluate {
             return self.evaluate(&question, resp3, out);
         }
-        let clock = Clock { now_ms, applied_ms: self.time_ms, apply: false, script: false };
+        self.space.uncommitted.begin_read(true);
+        let applied_ms = self.space.uncommitted.committed_time_ms().unwrap_or(self.time_ms);
+        let clock = Clock { now_ms, applied_ms, apply: false, script: false };
         let mut version = Version { slots_epoch: self.slots_epoch(), ..Version::default() };
         let (mut keys, mut bytes) = (self.space.keys(db, clock), 0);
         for key in &question.arguments {
@@ -38,15 +40,18 @@ impl Engine {
                 bytes += entry.own_memory() + entry.accounted();
             }
         }
-        if keys.saw_due() {
+        if keys.saw_due() && now_ms > self.time_ms {
             return ReadOutcome::Expired;
+        } else if keys.saw_due() {
+            // An entry has reached that time, but may never be committed.
+            keys.space().uncommitted.begin_read(false);
         }
         let start = out.len();
         version.encode(out);
         match question.trailer.step {
             Step::Execute => {
                 let outcome = self.read(now_ms, db, resp3, ReadOp::Command, question.command, out);
-                if outcome != ReadOutcome::Done {
+                if matches!(outcome, ReadOutcome::Expired | ReadOutcome::NotReadOnly) {
                     out.truncate(start);
                 }
                 return outcome;

@@ -2,7 +2,10 @@
 //!
 //! It reads each shard's part together with a [`Version`], and when it has all parts it asks for the versions again.
 //! If none has changed, all parts were true at once between the two rounds.
+//!
+//! Only the second round waits for the commit of what it has seen: no client learns of the first before that.
 
+use crate::ids::Term;
 use crate::migration::unstamp;
 use crate::resp::parse_array;
 use bytes::BufMut;
@@ -26,6 +29,13 @@ pub enum Step {
     Validate = 2,
     /// Executes the command on fetched values instead of the shard's own; the answer is its reply.
     Evaluate = 3,
+}
+
+impl Step {
+    /// Whether the answer counts only once a [`Step::Validate`] has confirmed it.
+    pub fn is_provisional(self) -> bool {
+        matches!(self, Self::Execute | Self::Fetch)
+    }
 }
 
 /// What follows the command in the body of a [`ReadOp::Snapshot`](crate::frame::ReadOp::Snapshot).
@@ -70,7 +80,7 @@ impl<'a> Question<'a> {
     }
 }
 
-/// Of some keys of a shard. It is replicated state, and never comes back once one of them has changed.
+/// Of some keys of a shard. Within a term it never comes back once one of them has changed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Version {
     /// The counters say nothing of what happened to a key on another shard.
@@ -91,5 +101,35 @@ impl Version {
         for number in [self.slots_epoch, self.changes, self.live] {
             out.put_u64_le(number);
         }
+    }
+
+    /// If `answer` begins with a version, makes that differ from those of other terms: uncommitted changes may be
+    /// lost, and the next primary counts others in their place.
+    pub fn bind_to_term(answer: &mut [u8], term: Term) {
+        // The upper half of `slots_epoch`.
+        if let [b'v', _, _, _, _, upper @ ..] = answer {
+            let term = (term.0 as u32).to_le_bytes();
+            upper.iter_mut().zip(term).for_each(|(byte, of_term)| *byte ^= of_term);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn equal_counters_of_two_terms_are_different_versions() {
+        let of_term = |term| {
+            let mut answer = Vec::new();
+            Version { slots_epoch: 3, changes: 7, live: 1 }.encode(&mut answer);
+            Version::bind_to_term(&mut answer, Term(term));
+            answer
+        };
+        assert_eq!(of_term(4), of_term(4));
+        assert_ne!(of_term(4), of_term(5));
+        let mut error = *b"-ERR no version";
+        Version::bind_to_term(&mut error, Term(4));
+        assert_eq!(&error, b"-ERR no version");
     }
 }

@@ -17,7 +17,7 @@ use holdfast_proto::frame::push::{SlowClient, push_slow};
 use holdfast_proto::frame::{AnswerStatus, ReadHeader, ReadOp, flags};
 use holdfast_proto::ids::{LogIndex, Term, WorkerId};
 use holdfast_proto::resp::encode;
-use holdfast_proto::snapshot_read::{Question, Step};
+use holdfast_proto::snapshot_read::{Question, Step, Trailer, Version};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::{Ordering, fence};
 use std::time::{Duration, Instant};
@@ -121,10 +121,7 @@ impl Reads {
 
     /// A validation ends the hold that the time may be waiting for, and its first round has had its place.
     fn is_behind(&self, worker: WorkerId, read: &ReadHeader, body: &[u8]) -> bool {
-        let validates = || {
-            read.op == ReadOp::Snapshot
-                && Question::decode(body).is_some_and(|it| it.trailer.step == Step::Validate)
-        };
+        let validates = || trailer_of(read, body).is_some_and(|it| it.step == Step::Validate);
         self.timed.contains(&worker) && !self.time_stands && !validates()
     }
 
@@ -355,10 +352,13 @@ impl Executor {
             self.replies.busy(worker, read.tag);
             return Served::Yes;
         }
-        let ticket = self.commit_awaited_by(worker, read);
+        let is_provisional = trailer_of(read, body).is_some_and(|it| it.step.is_provisional());
+        let ticket = self.commit_awaited_by(worker, read).filter(|_| !is_provisional);
         self.replies.hold(ticket);
         let served = self.answer_read(worker, read, body, now_ms);
-        if let (Served::Yes, Some(ticket)) = (&served, self.replies.holding()) {
+        if let (Served::Yes, Some(ticket), false) =
+            (&served, self.replies.holding(), is_provisional)
+        {
             self.replies.note_held_read(worker, read.tag);
             if read.op == ReadOp::Publish {
                 self.ahead.messages_until = self.ahead.messages_until.max(ticket.index);
@@ -453,6 +453,7 @@ impl Executor {
         }
         let Some(out) = self.replies.output(worker) else { return Served::Yes };
         let mut start = begin_answer(out, read.tag);
+        let payload_at = out.len();
         let resp3 = read.flags & flags::RESP3 != 0;
         faults::strike(body, || true);
         self.engine.heed_flags(read.flags);
@@ -480,14 +481,17 @@ impl Executor {
                     }
                     ReadOp::WatchVersions => AnswerStatus::WatchVersions,
                 };
-                finish_answer(out, start, status);
-                if outcome == ReadOutcome::Dirty {
-                    start = self.hold_dirty_answer(worker, start);
+                let trailer = trailer_of(read, body);
+                if let Some(trailer) = trailer {
+                    Version::bind_to_term(&mut out[payload_at..], self.reads.term);
+                    self.holds.note(clock::instant(), worker, trailer);
                 }
-                if read.op == ReadOp::Snapshot
-                    && let Some(question) = Question::decode(body)
-                {
-                    self.holds.note(clock::instant(), worker, question.trailer);
+                finish_answer(out, start, status);
+                if trailer.is_some_and(|it| it.step.is_provisional()) {
+                    // Waiting for a commit would outlast the holds on the other shards. Only its events wait.
+                    self.replies.hold(self.ahead.newest());
+                } else if outcome == ReadOutcome::Dirty {
+                    start = self.hold_dirty_answer(worker, start);
                 }
                 // First: whatever tells workers something may hand the output on, and `start` with it.
                 if self.engine.has_read_effects() {
@@ -578,6 +582,12 @@ impl Executor {
             self.serve_ready_reads();
         }
     }
+}
+
+/// Of a step of a read over several shards.
+#[inline]
+fn trailer_of(read: &ReadHeader, body: &[u8]) -> Option<Trailer> {
+    Some((read.op == ReadOp::Snapshot).then(|| Question::decode(body))??.trailer)
 }
 
 fn is_written(engine: &Engine, worker: WorkerId, read: &ReadHeader) -> bool {
