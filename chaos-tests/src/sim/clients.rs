@@ -69,7 +69,7 @@ const SCRIPT_EVERY: u64 = 23;
 const PUSH_SCRIPT: &str = "return {redis.call('RPUSH', KEYS[1], ARGV[1]), string.rep('x', 3000)}";
 const ABORT_EVERY: u64 = 211;
 /// It writes more than a simulated node logs for one script. Nobody may ever see its token.
-const ABORTED_SCRIPT: &str = "redis.call('RPUSH', KEYS[1], ARGV[1], string.rep('x', 2^16))";
+const ABORTED_SCRIPT: &str = "redis.call('RPUSH', KEYS[1], ARGV[1], string.rep('x', 2^17))";
 
 /// A record with a token from here on ends the processes that execute it: so many digits are only there.
 const DEADLY: u64 = 666_666_000_000;

@@ -32,7 +32,10 @@ impl Plan {
 
     /// Whether some scripts run out of memory after they have written, so that their primary needs a repair.
     pub(crate) fn aborts_scripts(&self) -> bool {
-        self.seed % 4 == 1 && !self.only_moves_slots() && self.first_level() == LEVEL
+        self.seed % 4 == 1
+            && !self.only_moves_slots()
+            && !self.starved
+            && self.first_level() == LEVEL
     }
 
     /// Nodes get a newer build one after the other, and some go back, among the faults of other plans.
