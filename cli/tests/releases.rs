@@ -55,7 +55,14 @@ async fn a_killed_cluster_of_ea595525_opens_whole() {
         internal_port: PORTS_HELD + 10,
         binary: HOLDFAST.into(),
     };
-    let cluster = Cluster::start(&root.path().join("data"), &options).await.unwrap();
+    let (data, at_once) = (root.path().join("data"), [("HOLDFAST_LEVEL_PATIENCE_MS", "0")]);
+    let cluster = Cluster::start_in(&data, &options, &at_once).await.unwrap();
+    soon("all replicas are converted", async || {
+        let logs =
+            (1..=3).map(|n| fs::read_to_string(data.join(format!("logs/node-{n}.log"))).unwrap());
+        logs.map(|log| log.matches("converted to the present format").count()).sum::<usize>() >= 9
+    })
+    .await;
     cluster.wait_healthy(Duration::from_secs(60)).await.unwrap();
     let mut connection = cluster.connect().await.unwrap();
     assert_same_replies(&mut connection, &expected["data"]).await;

@@ -488,7 +488,11 @@ impl<'a> Reader<'a> {
             }
         }
         let record = if refusal.is_empty() { record } else { &refusal[..] };
-        if record.get(RECORD_FLAGS_AT).is_some_and(|flags| flags & flags::LONG != 0) {
+        // Later builds use that bit to have a record's reads tracked, and notice if they are not.
+        if record.get(RECORD_FLAGS_AT).is_some_and(|flags| flags & flags::LONG != 0)
+            && stage.handle.shared.level() < holdfast_proto::level::EXECUTE_FIRST
+            && RecordHeader::decode(record)?.op == holdfast_proto::frame::RecordOp::Command
+        {
             let record = Bytes::copy_from_slice(record);
             stage.handle.executor.send(ToExecutor::LongScript(record));
             return Ok(());

@@ -111,6 +111,8 @@ pub(crate) struct ShardShared {
     cluster_time_ms: AtomicU64,
     clock_ahead_ms: AtomicI64,
     level: AtomicU16,
+    /// By the executor: no later entry than this one is of the log-first format; 0 if the log has none.
+    pub(crate) last_log_first: AtomicU64,
     /// By the consensus thread of a primary: from [`holdfast_platform::clock::monotonic`] to the shard's time, µs.
     time_distance_us: AtomicI64,
     pub(crate) keys: AtomicU64,
@@ -274,6 +276,7 @@ impl ShardShared {
             cluster_time_ms: AtomicU64::new(0),
             clock_ahead_ms: AtomicI64::new(0),
             level: AtomicU16::new(0),
+            last_log_first: AtomicU64::new(0),
             time_distance_us: AtomicI64::new(0),
             keys: AtomicU64::new(0),
             databases_used: AtomicU64::new(u64::MAX),

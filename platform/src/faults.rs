@@ -229,6 +229,11 @@ pub fn level_max() -> Option<u16> {
     requested("HOLDFAST_LEVEL")?.parse().ok()
 }
 
+/// How long all nodes must have known a format version before the cluster uses it.
+pub fn level_patience() -> Option<Duration> {
+    requested("HOLDFAST_LEVEL_PATIENCE_MS")?.parse().ok().map(Duration::from_millis)
+}
+
 /// The only way from outside the process to a fault.
 fn requested(variable: &str) -> Option<String> {
     AVAILABLE.then(|| std::env::var(variable).ok()).flatten()

@@ -1,5 +1,6 @@
 //! One replica on the consensus thread: what waits for it, and what its outputs set in motion.
 
+mod conversion;
 mod execution;
 mod flow;
 mod orders;
@@ -336,6 +337,7 @@ impl Group {
         self.publish_followers_memory(now);
         self.drop_entries_beyond_memory(now, shell);
         self.drop_entries_beyond_index(now, shell);
+        self.drop_log_first_entries(now, shell);
         if self.handle.shared.standstill().is_some() {
             self.replica.stand_still();
         }

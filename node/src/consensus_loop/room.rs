@@ -354,7 +354,7 @@ impl Group {
     }
 
     /// Not before it is archived, nor under a follower that is on its way there: false then.
-    fn drop_log(&mut self, now: Duration, to: LogIndex) -> bool {
+    pub(super) fn drop_log(&mut self, now: Duration, to: LogIndex) -> bool {
         let shared = &self.handle.shared;
         let followers = shared.followers();
         let is_stuck = |id| followers.iter().any(|it| it.raft_id == id && it.lag >= STUCK_AFTER);

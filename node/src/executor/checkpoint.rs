@@ -13,6 +13,7 @@ use holdfast_engine::{CheckpointOutlet, CheckpointStep, Engine};
 use holdfast_platform::clock;
 use holdfast_platform::room::{Earmark, Room};
 use holdfast_proto::ids::LogIndex;
+use holdfast_proto::level::EXECUTE_FIRST;
 use holdfast_proto::parameters::SavePoints;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -397,6 +398,9 @@ impl Executor {
         let len_bytes = self.node.checkpoints.len_bytes(&job.folder, job.last_index);
         job.last_bytes = (used_memory, len_bytes.unwrap_or(used_memory));
         self.repack.note_packed(&self.engine);
+        if self.engine.level() < EXECUTE_FIRST && self.applied > StoredState::GENESIS {
+            self.shared.last_log_first.store(self.applied.0, Ordering::Relaxed);
+        }
     }
 
     pub(super) fn scrub(&self) {

@@ -526,6 +526,9 @@ impl Executor {
         if entry.kind != EntryKind::Normal {
             return;
         }
+        if !is_executed(&entry.data) {
+            self.shared.last_log_first.store(entry.index.0, Ordering::Relaxed);
+        }
         if sets_aside(&entry.data) {
             return self.heed(entry);
         }

@@ -62,7 +62,8 @@ impl ObserverConfig {
             founding_nodes: spec.replicas as usize,
             spec,
             proxy_silence_max: PROXY_SILENCE_MAX,
-            level_patience: super::levels::PATIENCE,
+            level_patience: holdfast_platform::faults::level_patience()
+                .unwrap_or(super::levels::PATIENCE),
             link_patience: LINK_PATIENCE,
         }
     }

@@ -251,6 +251,7 @@ impl Group {
                 let level = shell.level.max(shared.level());
                 // Each further one would cost processes again. Nobody has begun with those either.
                 let with_rest = standstill.of_clients
+                    && level < holdfast_proto::level::EXECUTE_FIRST
                     && !self.impasse.is_ordered(index)
                     && shared.mark.get().is_some_and(|mark| mark.was_decided_after(index));
                 let record = if with_rest { SetAside::REST } else { record };
