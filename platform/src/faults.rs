@@ -222,6 +222,11 @@ pub(crate) fn memory_limit() -> Option<u64> {
     requested("HOLDFAST_MEMORY_MB")?.parse::<u64>().ok()?.checked_mul(1 << 20)
 }
 
+/// How long all nodes must have known a format version before the cluster uses it.
+pub fn level_patience() -> Option<Duration> {
+    requested("HOLDFAST_LEVEL_PATIENCE_MS")?.parse().ok().map(Duration::from_millis)
+}
+
 /// The only way from outside the process to a fault.
 fn requested(variable: &str) -> Option<String> {
     AVAILABLE.then(|| std::env::var(variable).ok()).flatten()

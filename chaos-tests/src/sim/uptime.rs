@@ -23,7 +23,7 @@ pub(super) const NEXT_LEVEL: u16 = LEVEL + 1;
 impl Plan {
     /// Whether some scripts run out of memory after they have written, so that their primary needs a repair.
     pub(crate) fn aborts_scripts(&self) -> bool {
-        self.seed % 4 == 1 && !self.only_moves_slots()
+        self.seed % 4 == 1 && !self.only_moves_slots() && !self.starved
     }
 
     /// Nodes get a newer build one after the other, and some go back, among the faults of other plans.
