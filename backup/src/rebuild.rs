@@ -7,7 +7,7 @@ use crate::{BackupError, KeyRing, Manifest, Store, StoreConfig, transfer};
 use anyhow::{Context, ensure};
 use holdfast_engine::replay::{Record, Replay};
 use holdfast_engine::{Engine, EngineConfig};
-use holdfast_proto::frame::sets_aside;
+use holdfast_proto::frame::{BatchHeader, sets_aside};
 use std::io::{self, Read};
 use tokio::runtime::Handle;
 
@@ -181,6 +181,16 @@ impl ShardArchive<'_> {
         if are_foreign(&log.founding, founding) {
             *log = ShardLog::default();
         }
+    }
+
+    /// Whether these parts begin with entries that only the bridge applies. Format versions never fall.
+    pub fn needs_bridge(&self, parts: &[Part]) -> anyhow::Result<bool> {
+        let mut level = None;
+        self.read_log(parts, |_, entry| {
+            level = BatchHeader::decode(&entry.data).ok().map(|batch| batch.level);
+            Ok(level.is_none())
+        })?;
+        Ok(level.is_some_and(holdfast_proto::level::needs_bridge))
     }
 
     /// Of the first of these parts.

@@ -4,7 +4,7 @@ use crate::log_output::LogOutput;
 use anyhow::Context;
 use holdfast_node::Heap;
 use holdfast_platform::config_file::ConfigFile as _;
-use holdfast_platform::log_filter;
+use holdfast_platform::{bridge, log_filter};
 use std::path::PathBuf;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
@@ -99,6 +99,9 @@ fn outlive_file_size_limit() -> anyhow::Result<()> {
 pub(crate) fn node(args: &DaemonArgs) -> anyhow::Result<()> {
     let mut config = holdfast_node::Config::from_file(&args.config)?;
     crate::format_1::refuse_node(&config.data_dir)?;
+    if holdfast_node::needs_bridge(&config.data_dir) {
+        return Err(bridge::take_over(&config.data_dir.display().to_string()).into());
+    }
     if let Some(zone) = args.zone.as_ref().filter(|zone| !zone.is_empty()) {
         config.zone.clone_from(zone);
     }

@@ -60,3 +60,4 @@ pub use holdfast_platform::config_file::{ConfigError, Hex};
 pub use memory::{Allocator, Heap, tune_allocator};
 pub use node::{Bound, Node, Source, run};
 pub use storage::data_dir::DataDirError;
+pub use storage::topology_cache::needs_bridge;

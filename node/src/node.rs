@@ -431,6 +431,9 @@ impl Joining<'_> {
             data.record(&identity)?;
         }
         tracing::info!(node = reply.id, "registered");
+        if reply.topology.as_ref().is_some_and(|it| holdfast_proto::level::needs_bridge(it.level)) {
+            return Err(holdfast_platform::bridge::take_over("the cluster").into());
+        }
         let topology = sentinels.watch_one_founding(reply.topology);
         let info = v1::NodeInfo { id: reply.id, ..info };
         tokio::spawn(stay_registered(sentinels.clone(), info, topology.clone(), stop.clone()));

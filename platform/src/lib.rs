@@ -11,6 +11,7 @@
 #![forbid(unsafe_code)]
 
 pub mod beats;
+pub mod bridge;
 pub mod clock;
 pub mod clocks;
 pub mod config_file;

@@ -88,8 +88,6 @@ impl ShardId {
 impl WorkerId {
     /// The author of commands that a primary proposes by itself (expiry, unblocking, retirement).
     pub const SHARD: Self = Self(0);
-    /// The behaviour level from which on shards retire a number whatever its nonce is.
-    pub const NONCE_LEVEL: u32 = 34;
     /// The sentinels' numbers stay within these bits.
     const NUMBER_BITS: u32 = 40;
 

@@ -1,25 +1,30 @@
-//! Which behaviour levels (`engine/src/level.rs`) are no longer read.
+//! The oldest format versions (`engine/src/level.rs`) that this build reads.
 
-/// The level of the release ea595525, and of a shard without entries. No release has logged anything under a lower one.
+/// Of checkpoints, backups and metadata: the version of the release ea595525. No release has written a lower one.
 pub const LEVEL_MIN: u16 = 33;
 
-/// From this level on a primary executes requests before it logs them, and the log carries what happened. Before it,
-/// the log carries the requests, and every replica executes them.
+/// Of log entries. From this version on a primary executes requests before it logs them. Earlier entries carry the
+/// requests themselves, and only the bridge applies them (`platform/src/bridge.rs`).
 pub const EXECUTE_FIRST: u16 = 35;
 
-/// For messages about data of a level that this build does not apply.
+/// For messages about data of a version that this build does not apply.
 pub fn describe_unknown(level: impl Into<u64>) -> String {
     let level = level.into();
-    match level < LEVEL_MIN.into() {
-        true => {
-            format!("format version {level}, which only builds up to the release ea595525 read")
-        }
-        false => format!("format version {level}, which only a newer build knows"),
-    }
+    let reader = match u16::try_from(level) {
+        Ok(..LEVEL_MIN) => "only builds up to the release ea595525 read",
+        Ok(LEVEL_MIN..EXECUTE_FIRST) => "only the bridge applies (docs/upgrades.md)",
+        _ => "only a newer build knows",
+    };
+    format!("format version {level}, which {reader}")
+}
+
+/// Whether a cluster or a log entry of this version needs the bridge. A cluster without shards has version 0.
+pub fn needs_bridge(level: impl Into<u64>) -> bool {
+    (LEVEL_MIN.into()..EXECUTE_FIRST.into()).contains(&level.into())
 }
 
 impl crate::v1::Topology {
-    /// Refuses a cluster of a level below [`LEVEL_MIN`]. One without shards has none yet.
+    /// Refuses a cluster of a version below [`LEVEL_MIN`].
     pub fn check_level(&self) -> Result<(), String> {
         match (1..LEVEL_MIN.into()).contains(&self.level) {
             true => Err(format!("its cluster has {}", describe_unknown(self.level))),

@@ -107,6 +107,9 @@ async fn serve(config: Config) -> anyhow::Result<()> {
     };
     let topology = reply.topology.unwrap_or_default();
     tracing::info!(proxy = reply.proxy_id, version = topology.version, "registered");
+    if holdfast_proto::level::needs_bridge(topology.level) {
+        return Err(holdfast_platform::bridge::take_over("the cluster").into());
+    }
 
     // A new cluster has none yet.
     let shards =

@@ -8,6 +8,7 @@ use anyhow::{Context, bail, ensure};
 use holdfast_node::Config as NodeConfig;
 use holdfast_platform::mtls::Role;
 use holdfast_platform::text_file;
+use holdfast_proto::level::needs_bridge;
 use holdfast_proto::v1::Topology;
 use holdfast_sentinel::reports::condition::{self, Condition};
 use rustix::process::{Pid, Signal, kill_process};
@@ -59,6 +60,8 @@ pub(super) async fn run(args: &UpgradeArgs, cluster: &ClusterArgs) -> anyhow::Re
         let (_, program) = processes[0].under_up()?;
         if std::fs::canonicalize(&program).ok() != std::env::current_exe().ok() {
             eprintln!("`up` starts {program}, which is not the program that you have called");
+        } else if needs_bridge(topology.level) {
+            holdfast_platform::bridge::find().context("nothing is restarted")?;
         }
     }
     for process in &processes {
@@ -82,6 +85,12 @@ pub(super) async fn run(args: &UpgradeArgs, cluster: &ClusterArgs) -> anyhow::Re
     match cluster.json {
         true => say!("{}", serde_json::json!({ "restarted": names })),
         false => say!("the cluster is healthy"),
+    }
+    if !args.check && needs_bridge(topology.level) {
+        eprintln!(
+            "Nodes and proxies run the bridge, which converts the cluster in ten minutes. After the event \
+             `behaviour-level`, run this command again."
+        );
     }
     Ok(())
 }

@@ -95,6 +95,9 @@ pub(crate) struct UpArgs {
     /// Do not redraw a status line.
     #[arg(long)]
     pub(crate) no_status: bool,
+    /// Start nothing: print whether the data directory needs the bridge.
+    #[arg(long, hide = true)]
+    pub(crate) needs_bridge: bool,
 }
 
 /// Numbers of everything, checked.
@@ -150,6 +153,16 @@ impl UpArgs {
 
 pub(crate) fn run(args: &UpArgs) -> anyhow::Result<()> {
     crate::format_1::refuse_cluster(&args.data_dir)?;
+    let mut directories = std::fs::read_dir(&args.data_dir).into_iter().flatten().flatten();
+    let needs_bridge = directories.any(|it| holdfast_node::needs_bridge(&it.path()));
+    if args.needs_bridge {
+        crate::output::say!("{needs_bridge}");
+        return Ok(());
+    } else if needs_bridge {
+        holdfast_platform::bridge::find().with_context(|| {
+            format!("{} is of the release ea595525, and is left as it is", args.data_dir.display())
+        })?;
+    }
     args.shape()?;
     std::fs::create_dir_all(&args.data_dir)
         .with_context(|| format!("create {}", args.data_dir.display()))?;

@@ -12,11 +12,11 @@ use crate::shared::replica::Stall;
 use crate::storage::marker::Position;
 use holdfast_consensus::{Committed, EntryKind, StoredState};
 use holdfast_engine::{Engine, Lookahead, replay};
-use holdfast_platform::clock;
 use holdfast_platform::faults::{self, Point};
+use holdfast_platform::{bridge, clock};
 use holdfast_proto::frame::{BATCH_HEADER_LEN, RecordOp};
 use holdfast_proto::ids::{LogIndex, WorkerId};
-use holdfast_proto::level::{EXECUTE_FIRST, describe_unknown};
+use holdfast_proto::level::{EXECUTE_FIRST, describe_unknown, needs_bridge};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -155,7 +155,11 @@ impl Executor {
             return self.stop_at(index, "its header is not understood");
         };
         if !(EXECUTE_FIRST..=self.node.level).contains(&batch.level) {
-            return self.stop_at(index, &format!("it has {}", describe_unknown(batch.level)));
+            let why = match needs_bridge(batch.level) {
+                true => bridge::take_over("the log").to_string(),
+                false => format!("it has {}", describe_unknown(batch.level)),
+            };
+            return self.stop_at(index, &why);
         }
         self.note_length(entry);
         self.shared.marker.set_input_bytes(entry.data.len());

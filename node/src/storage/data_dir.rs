@@ -163,7 +163,7 @@ impl DataDir {
     }
 
     pub(crate) fn topology_file(&self) -> PathBuf {
-        self.path.join("topology")
+        self.path.join(super::topology_cache::FILE)
     }
 
     /// A newer topology that only other nodes have told of ([`crate::host::gossip`]).

@@ -34,6 +34,16 @@ impl<'a> LongReplay<'a> {
         replay: &mut Replay,
         apply: impl FnOnce(&mut Replay) -> Result<bool, ReplayError>,
     ) -> anyhow::Result<()> {
+        let apply = |replay: &mut Replay| {
+            apply(replay).inspect_err(|error| {
+                if error.is_too_old() {
+                    tracing::error!(
+                        "{}",
+                        holdfast_platform::bridge::take_over("a log that is replayed")
+                    );
+                }
+            })
+        };
         let Some(limit) = memory::limit_bytes() else {
             return Ok(apply(replay).map(drop)?);
         };

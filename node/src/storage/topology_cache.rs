@@ -11,6 +11,8 @@ use prost::Message;
 use std::io;
 use std::path::Path;
 
+/// In the data directory.
+pub(crate) const FILE: &str = "topology";
 /// The key of field 2047 with 32 bits.
 const CHECKSUM_KEY: [u8; 2] = [0xfd, 0x7f];
 
@@ -37,6 +39,13 @@ pub(crate) fn load(path: &Path, cluster_id: &[u8]) -> Option<v1::Topology> {
         tracing::warn!(path = %path.display(), "the last topology is damaged");
     }
     usable
+}
+
+/// Whether the node with this data directory last belonged to a cluster that needs the bridge. It only reads.
+pub fn needs_bridge(data_dir: &Path) -> bool {
+    let bytes = std::fs::read(data_dir.join(FILE)).unwrap_or_default();
+    let topology = checked(&bytes).and_then(|content| v1::Topology::decode(content).ok());
+    topology.is_some_and(|topology| holdfast_proto::level::needs_bridge(topology.level))
 }
 
 /// Keeps what a node needs of it, so not the clients' passwords.

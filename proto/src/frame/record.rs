@@ -126,9 +126,6 @@ pub mod flags {
     pub const NO_REPLICAS: u8 = RESENT;
     /// The keys of this read are remembered for the worker: it is told when one changes.
     pub const TRACK: u8 = 1 << 6;
-    /// Of records whose script was put off because it runs long ([`super::RUNS_LONG`]). Its primary tries it first; in
-    /// the log it may use its whole budget.
-    pub const LONG: u8 = TRACK;
     /// Of reads, which never have [`REFUSED`]: what DUMP writes is for Valkey, where the formats differ.
     pub const VALKEY: u8 = REFUSED;
     /// CLIENT NO-TOUCH: the command's look-ups are no uses of the keys (LRU, LFU).
@@ -181,10 +178,6 @@ impl Predecessor {
 
 /// Where the flags stand in an encoded [`RecordHeader`].
 pub const RECORD_FLAGS_AT: usize = 1;
-
-/// Payload of an answer [`AnswerStatus::Busy`] to a script that has used up what a script may do at first. It is to be
-/// sent again with [`flags::LONG`].
-pub const RUNS_LONG: &[u8] = b"L";
 
 /// Payloads of an answer [`AnswerStatus::Busy`] from a shard whose script or function has run for long: Redis's errors.
 pub const BUSY_SCRIPT: &str =
@@ -309,11 +302,6 @@ impl BatchHeader {
     }
 }
 
-/// Whether a primary had executed this log entry before it proposed it.
-pub fn is_executed(entry: &[u8]) -> bool {
-    BatchHeader::decode(entry).is_ok_and(|batch| batch.level >= crate::level::EXECUTE_FIRST)
-}
-
 /// Where the marks stand in an encoded [`BatchHeader`].
 const BATCH_MARKS_AT: usize = 1;
 const SETS_ASIDE: u8 = 1;
@@ -339,27 +327,11 @@ pub fn sets_aside(entry: &[u8]) -> bool {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SetAside {
     pub index: LogIndex,
-    /// Its number in that entry; `u32::MAX`: all of them; or [`SetAside::REST`], or what [`SetAside::backlog`] makes.
+    /// Its number in that entry; `u32::MAX`: all of them.
     pub record: u32,
 }
 
 impl SetAside {
-    /// Every record of a client from that entry on, up to the one that says so.
-    pub const REST: u32 = u32::MAX - 1;
-    /// No entry has as many records.
-    const BACKLOG: u32 = 1 << 30;
-
-    /// Clients' commands and transactions from that record on, up to the entry that says so, are put off: they keep no
-    /// place in their lanes, and may come again.
-    pub fn backlog(index: LogIndex, first: u32) -> Self {
-        Self { index, record: Self::BACKLOG | first }
-    }
-
-    /// The first record of a backlog; `None`: this is about something else.
-    pub fn backlog_from(&self) -> Option<u32> {
-        (self.record >> 30 == 1).then_some(self.record & !Self::BACKLOG)
-    }
-
     /// The log entry that says so.
     pub fn entry(&self, level: u16, time_ms: u64) -> Bytes {
         let mut entry = BytesMut::with_capacity(BATCH_HEADER_LEN + RECORD_HEADER_LEN + 12);

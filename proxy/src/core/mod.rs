@@ -229,11 +229,6 @@ pub struct WorkerCore {
     actions: Vec<Action>,
 }
 
-/// What a session that the sentinels have given this number is called by the shards.
-fn session_id(number: WorkerId, topology: &v1::Topology, rng: &mut Rng) -> WorkerId {
-    if topology.level >= WorkerId::NONCE_LEVEL { number.with_nonce(rng.draw()) } else { number }
-}
-
 impl WorkerCore {
     pub fn new(
         config: CoreConfig,
@@ -255,7 +250,7 @@ impl WorkerCore {
             started_us: 0,
             topology: Arc::default(),
             clients: Clients::new(),
-            upstream: Upstream::new(upstream, session_id(worker, &topology, &mut rng)),
+            upstream: Upstream::new(upstream, worker.with_nonce(rng.draw())),
             next_client: 0,
             settings: ClusterSettings::default(),
             refused: Vec::new(),
@@ -329,7 +324,7 @@ impl WorkerCore {
     /// The new worker id that [`Action::RenewSession`] asked for.
     pub fn new_session(&mut self, worker: WorkerId, now: Now) {
         self.set_now(now);
-        self.upstream.new_session(session_id(worker, &self.topology, &mut self.rng));
+        self.upstream.new_session(worker.with_nonce(self.rng.draw()));
     }
 
     /// A pause of clients ends at the next tick.

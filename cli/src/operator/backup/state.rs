@@ -270,7 +270,8 @@ impl State {
         HumanDuration(Duration::from_secs(1 + loading + self.entries() / ENTRIES_PER_SECOND))
     }
 
-    /// Whether it can be decrypted and has all shards, before anything is done with it.
+    /// Whether it can be decrypted and has all shards, before anything is done with it. If its log needs the bridge, that
+    /// takes this process over.
     pub(crate) async fn check_keys(&self, source: &Source) -> anyhow::Result<()> {
         if let Some(backup) = &self.backup {
             source.check_keys(backup)?;
@@ -279,7 +280,11 @@ impl State {
         for (shard, parts) in base.log.clone().into_iter().filter(|(_, parts)| !parts.is_empty()) {
             let (vault, cluster_id) = (source.vault()?, self.cluster_id.clone());
             let look = move || {
-                ShardArchive { objects: &vault, cluster_id: &cluster_id, shard }.heading(&parts)
+                let archive = ShardArchive { objects: &vault, cluster_id: &cluster_id, shard };
+                if archive.needs_bridge(&parts)? {
+                    return Err(holdfast_platform::bridge::take_over("the archive").into());
+                }
+                archive.heading(&parts)
             };
             let (had, has) = (tokio::task::spawn_blocking(look).await??.shards, base.log.len());
             // A manifest names all shards; without one only the logs themselves tell.

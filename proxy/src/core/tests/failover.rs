@@ -288,25 +288,12 @@ fn a_former_primary_does_not_tell_what_the_shard_has_lost() {
     world.send(second, "EVAL x 1 b\nSET a 2");
     let sent = world.received(0);
     world.answer(0, sent[0].tag(), AnswerStatus::Busy, b"");
-    world.answer(0, sent[1].tag(), AnswerStatus::Busy, holdfast_proto::frame::RUNS_LONG);
+    world.answer(0, sent[1].tag(), AnswerStatus::Busy, b"");
     world.primary_is(1, 1, 2);
     let again = world.received(1);
     world.reply(1, &again[0], "+OK\r\n");
     world.gap(0, &sent[2], 1);
     assert!(!world.take_actions().contains(&RENEW));
-}
-
-#[test]
-fn an_outage_that_is_over_does_not_end_a_long_script() {
-    let mut world = World::new(1);
-    let client = world.client();
-    world.primary_is(1, 1, 2);
-    world.pass(20_000, &[0, 1, 2]);
-    world.send(client, "EVAL x 1 a");
-    let sent = world.received_one(1);
-    world.answer(1, sent.tag(), AnswerStatus::Busy, holdfast_proto::frame::RUNS_LONG);
-    world.pass(12_000, &[0, 1, 2]);
-    assert_eq!(world.told(client), "");
 }
 
 /// It leads and cannot commit, or its executor has long to go.
@@ -531,7 +518,7 @@ fn a_slow_command_on_a_live_primary_has_no_deadline() {
 
 #[test]
 fn a_worker_id_that_is_given_again_does_not_lead_to_the_former_lanes() {
-    let mut world = World::with(v1::Topology { level: WorkerId::NONCE_LEVEL, ..topology(1, "") });
+    let mut world = World::new(1);
     let client = world.client();
     world.send(client, "INCR a");
     let first = world.received_one(0).header();

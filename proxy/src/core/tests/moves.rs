@@ -132,22 +132,6 @@ fn a_flush_is_not_repeated_in_a_database_that_was_selected_silently() {
 }
 
 #[test]
-fn what_waits_behind_a_long_script_goes_on_wherever_its_slot_is_by_then() {
-    let (mut world, client, [stays, moves]) = resharding();
-    world.send(client, &format!("EVAL return(1) 1 {stays}"));
-    let script = world.received_one(0);
-    world.answer(0, script.tag(), AnswerStatus::Busy, holdfast_proto::frame::RUNS_LONG);
-    world.send(client, &format!("INCR {moves}"));
-    commit(&mut world, &moves);
-    (0..10).for_each(|_| world.pass(20, &[0, 1]));
-    let script = world.received(0).pop().unwrap();
-    world.reply(0, &script, ":1\r\n");
-    world.pass(20, &[0, 1]);
-    reply_to(&mut world, 1, &format!("INCR {moves}"), ":2\r\n");
-    assert_eq!(world.told(client), ":1\r\n:2\r\n");
-}
-
-#[test]
 fn a_watch_of_a_key_that_moves_is_broken() {
     let (mut world, client, [stays, moves]) = resharding();
     world.send(client, &format!("WATCH {stays} {moves}"));

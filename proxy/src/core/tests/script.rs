@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::core::respond;
-use holdfast_proto::frame::{RUNS_LONG, flags};
+use holdfast_proto::frame::flags;
 use holdfast_proto::sha1;
 
 /// A body without blanks, and its name.
@@ -435,53 +435,6 @@ fn a_read_that_was_put_off_ends_with_its_client_and_a_message_does_not() {
     world.pass(100, &[0, 1, 2]);
     let again = world.received(0);
     assert_eq!(texts(&again), texts(&sent[1..]), "the message alone");
-}
-
-#[test]
-fn a_long_script_is_sent_again_as_such_and_its_lane_waits() {
-    let mut world = World::new(1);
-    let (client, other) = (world.client(), world.client());
-    world.send(client, "EVAL return(1) 1 a");
-    let script = world.received_one(0);
-    world.answer(0, script.tag(), AnswerStatus::Busy, RUNS_LONG);
-    world.send(client, "INCR a\nGET a\nINCR b");
-    world.send(other, "GET a");
-    world.pass(20, &[0]);
-    let sent = world.received(0);
-    // What the client asked for after it waits too, whatever its lane; others do not.
-    assert_eq!(texts(&sent), ["EVAL return(1) 1 a", "GET a"]);
-    assert_eq!((sent[0].seq(), sent[0].header().flags & flags::LONG), (script.seq(), flags::LONG));
-    // The other client's read.
-    let Received::Read(read) = &sent[1] else { panic!("a read") };
-    assert_eq!(read.depends_on_seq, 0);
-    // It is still on trial.
-    world.answer(0, sent[0].tag(), AnswerStatus::Busy, b"");
-    world.pass(20, &[0]);
-    let again = world.received_one(0);
-    assert_eq!(again.header().flags & flags::LONG, flags::LONG);
-    world.reply(0, &again, ":1\r\n");
-    world.pass(20, &[0]);
-    let rest = world.received(0);
-    assert_eq!(texts(&rest), ["INCR a", "GET a", "INCR b"]);
-    assert_eq!((rest[0].seq(), rest[0].header().flags & flags::LONG), (script.seq() + 1, 0));
-}
-
-#[test]
-fn a_long_script_that_may_end_primaries_is_not_sent_to_a_third() {
-    let mut world = World::new(1);
-    let client = world.client();
-    world.send(client, "EVAL return(1) 1 a");
-    let script = world.received_one(0);
-    world.answer(0, script.tag(), AnswerStatus::Busy, RUNS_LONG);
-    world.pass(20, &[0]);
-    for link in [0, 1] {
-        assert_eq!(texts(&world.received(link)), ["EVAL return(1) 1 a"]);
-        world.disconnect(link);
-        world.primary_is(link + 1, 1, link as u64 + 2);
-    }
-    assert_eq!(world.told(client), format!("-{}\r\n", respond::OUTCOME_UNKNOWN));
-    let filler = world.received_one(2);
-    assert_eq!((filler.text().as_str(), filler.seq()), ("PING", script.seq()));
 }
 
 #[test]

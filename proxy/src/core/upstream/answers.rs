@@ -8,7 +8,7 @@ use crate::core::Action;
 use crate::core::index::{LinkIndex, RequestIndex, ShardIndex};
 use bytes::Buf;
 use holdfast_proto::frame::{
-    AnswerRef, AnswerStatus, BUSY_FUNCTION, BUSY_SCRIPT, FrameError, RUNS_LONG, Response,
+    AnswerRef, AnswerStatus, BUSY_FUNCTION, BUSY_SCRIPT, FrameError, Response,
 };
 use holdfast_proto::ids::{NodeId, Term};
 
@@ -107,16 +107,7 @@ impl Upstream {
                     self.refuse_while_busy(index, error);
                     return None;
                 }
-                if payload == RUNS_LONG
-                    && !std::mem::replace(&mut self.requests.get_mut(index).long, true)
-                {
-                    self.long_scripts += 1;
-                }
                 self.wait_and_pause(index, BUSY_PAUSE_US);
-                if payload == RUNS_LONG {
-                    // Or an outage that is long over would end it at the hold deadline.
-                    self.note_alive(self.requests.get(index).shard, link);
-                }
             }
             AnswerStatus::Moving => {
                 self.note_alive(self.requests.get(index).shard, link);
@@ -239,7 +230,6 @@ impl Upstream {
 
     /// Unlinks a request from everything and removes it.
     pub(super) fn take_out(&mut self, index: RequestIndex) -> Request {
-        self.end_long_script(index);
         self.leave_lane(index);
         let request = self.requests.get(index);
         let shard = &mut self.router.shards[request.shard];
@@ -265,22 +255,6 @@ impl Upstream {
     pub(super) fn wake_stalled_clients(&mut self, shard: ShardIndex) {
         let waiting = std::mem::take(&mut self.router.shards[shard].stalled_clients);
         self.events.push(Event::Room(waiting.into_iter().map(|(client, _)| client).collect()));
-    }
-
-    /// What waited behind it is sent with the next tick.
-    pub(super) fn end_long_script(&mut self, index: RequestIndex) {
-        let request = self.requests.get_mut(index);
-        if std::mem::take(&mut request.long) {
-            let own = request.shard;
-            self.long_scripts -= 1;
-            // Slots that have moved may have taken some of that along.
-            for shard in self.router.shards.indices() {
-                if shard == own || self.router.epoch > 0 && self.router.shards[shard].unanswered > 0
-                {
-                    self.pause(shard, 0);
-                }
-            }
-        }
     }
 
     pub(super) fn leave_lane(&mut self, index: RequestIndex) {

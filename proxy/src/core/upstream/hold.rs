@@ -285,9 +285,7 @@ impl Upstream {
         let mut index = shard.list.head;
         while index != NONE {
             let request = self.requests.get_mut(index);
-            // A long script runs beside the log at first, so the log does not know it either.
-            let alone = matches!(request.kind, Kind::Read(_)) || request.long;
-            if alone && request.progress == Progress::Sent {
+            if matches!(request.kind, Kind::Read(_)) && request.progress == Progress::Sent {
                 request.lost = request.lost.max(blame);
             }
             index = self.requests.next_in_shard(index);
@@ -304,7 +302,7 @@ impl Upstream {
         }
     }
 
-    /// Is this a read or a long script that may be what ended one primary after the other? Asked before it is sent again.
+    /// Is this a read that may be what ended one primary after the other? Asked before it is sent again.
     /// A lost link counts once the term has risen: a node may be back, and be asked, before another one is elected.
     pub(super) fn is_deadly(&mut self, index: RequestIndex) -> bool {
         let request = self.requests.get_mut(index);
@@ -521,7 +519,6 @@ impl Upstream {
 
     /// Leaves a command without effect in the request's place; returns the request as it was.
     pub(super) fn replace_by_filler(&mut self, index: RequestIndex) -> Request {
-        self.end_long_script(index);
         let request = self.requests.get_mut(index);
         let was = request.clone();
         request.owner = Owner::Nobody;

@@ -125,8 +125,6 @@ pub(crate) struct Upstream {
     router: Router,
     links: IndexVec<LinkIndex, Link>,
     requests: Requests,
-    /// Unanswered scripts that run long.
-    long_scripts: usize,
     lanes: Lanes,
     session: Session,
     long_replies: LongReplies,
@@ -159,7 +157,6 @@ impl Upstream {
             router: Router::new(),
             links: IndexVec::new(),
             requests: Requests::new(),
-            long_scripts: 0,
             lanes: Lanes::new(worker),
             session: Session::Active,
             long_replies: LongReplies::default(),
@@ -244,7 +241,6 @@ impl Upstream {
             slot: draft.slot,
             shard: shard_index,
             attempts: 0,
-            long: false,
             is_expendable: false,
             lost: 0,
             outlived: 0,
@@ -291,9 +287,6 @@ impl Upstream {
     /// A write that the disks have no room for ends here, before it has a place in its lane; and a read that may
     /// be what ended one primary after the other.
     fn send_or_refuse(&mut self, index: RequestIndex, link: LinkIndex) {
-        if self.long_scripts > 0 && self.is_behind_long_script(index) {
-            return;
-        }
         if self.router.epoch > 0 && self.is_behind_moved_write(index) {
             return self.hold_back(index);
         }
@@ -311,11 +304,6 @@ impl Upstream {
             let read = self.complete(index);
             return self.events.push(Event::Outdated(Box::new(read)));
         } else if self.is_deadly(index) {
-            if matches!(self.requests.get(index).kind, Kind::Write(_)) {
-                let script = self.replace_by_filler(index);
-                self.events.push(Event::GivenUp(Box::new(script), respond::OUTCOME_UNKNOWN));
-                return self.send(index, link);
-            }
             respond::ENDS_PRIMARIES
         } else {
             return self.send(index, link);
@@ -323,17 +311,6 @@ impl Upstream {
         self.requests.skip(index);
         let request = self.complete(index);
         self.events.push(Event::GivenUp(Box::new(request), error));
-    }
-
-    /// What comes after a long script in its lane, or from its client, would only be refused again and again. So it
-    /// waits here.
-    fn is_behind_long_script(&self, index: RequestIndex) -> bool {
-        let request = self.requests.get(index);
-        let first = self.lanes.lane(request.slot).unanswered.head;
-        let in_lane = first != NONE && first != index && self.requests.get(first).long;
-        let before = self.requests.before(request);
-        before.is_some_and(|write| write.long || write.attempts == 0)
-            || in_lane && matches!(request.kind, Kind::Write(_))
     }
 
     fn send(&mut self, index: RequestIndex, link_index: LinkIndex) {
@@ -370,15 +347,7 @@ impl Upstream {
                 };
                 let header = RecordHeader {
                     op,
-                    // What to do about the keys of a logged script is decided here.
-                    flags: request.flags & !(flags::TRACK | flags::VALKEY)
-                        | if void {
-                            flags::REFUSED
-                        } else if request.long {
-                            flags::LONG
-                        } else {
-                            0
-                        },
+                    flags: request.flags & !flags::VALKEY | if void { flags::REFUSED } else { 0 },
                     db: request.db,
                     slot: request.slot,
                     worker: request.worker,

@@ -51,7 +51,7 @@ impl Upstream {
                     self.requests.renew_tag(index);
                     let request = self.requests.get_mut(index);
                     (request.progress, request.lost) = (Progress::Waiting, 0);
-                    if request.was_blocked || request.long || self.steps.is_advancing(request) {
+                    if request.was_blocked || self.steps.is_advancing(request) {
                         // It has not waited for a primary so far. The new owner may count as silent only since nobody has asked it.
                         request.received_us = self.now_us;
                     }
@@ -135,7 +135,7 @@ impl Upstream {
                 self.router.shards[shard].retry_at_us = None;
                 // A move may stay undecided, or this proxy not hear of its end.
                 self.expire_held(shard, |steps, request| {
-                    !request.was_blocked && !request.long && !steps.is_advancing(request)
+                    !request.was_blocked && !steps.is_advancing(request)
                 });
                 self.flush(shard);
             } else if stepped {
