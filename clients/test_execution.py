@@ -57,6 +57,40 @@ class LikeRedis(Servers):
         self.assertEqual(self.same(program), [None] + [[number] for number in range(1, 20)])
 
 
+class Pushes(Servers):
+    def test_tracking_remembers_what_scripts_and_transactions_read(self):
+        reads = [[("EVAL", "return redis.call('get', KEYS[1])", 1, "k")], [("MULTI",), ("GET", "k"), ("EXEC",)]]
+
+        def program(server):
+            seen = []
+            for read in reads:
+                with server.connect(resp3=True) as reader, server.connect() as writer:
+                    reader("CLIENT", "TRACKING", "ON")
+                    for command in [*read, ("PING",)]:
+                        reader.send(*command)
+                        seen.append(reader.read())
+                    writer("SET", "k", "changed")
+                    seen.append(reader.read())
+            return seen
+
+        self.assertEqual(self.same(program)[1:3], ["PONG", ["invalidate", ["k"]]])
+
+    def test_a_key_that_is_read_and_then_written_is_invalidated(self):
+        with Holdfast().connect(resp3=True) as c:
+            c("CLIENT", "TRACKING", "ON")
+            c.send("EVAL", "redis.call('get', KEYS[1]) return redis.call('append', KEYS[1], '')", 1, "empty")
+            self.assertEqual([c.read(), c.read()], [0, ["invalidate", ["empty"]]])
+
+    def test_who_publishes_to_itself_hears_it_after_the_reply(self):
+        """As in Redis 7.2; 7.0 puts the message inside the reply."""
+        with Holdfast().connect(resp3=True) as c:
+            c.send("SUBSCRIBE", "own"), c.read()
+            c.send("EVAL", "return redis.call('publish', 'own', 'one')", 0)
+            self.assertEqual([c.read(), c.read()], [1, ["message", "own", "one"]])
+            c("MULTI"), c("PUBLISH", "own", "two"), c.send("EXEC")
+            self.assertEqual([c.read(), c.read()], [[1], ["message", "own", "two"]])
+
+
 class LongScripts(Servers):
     def test_others_are_told_busy_and_can_kill_a_script(self):
         def program(server):

@@ -435,14 +435,6 @@ impl Replica {
         self.propose_entry(entry)
     }
 
-    /// The terms of all entries from `first` on, but for this leader's own; `None` if they cannot be read.
-    pub fn terms_since(&self, first: LogIndex) -> Option<BTreeSet<Term>> {
-        let log = &self.raw.raft.raft_log;
-        let own = self.raw.raft.term;
-        let terms = (first.0..=log.last_index()).map(|index| log.term(index).ok());
-        let terms: Option<BTreeSet<u64>> = terms.take_while(|term| *term != Some(own)).collect();
-        Some(terms?.into_iter().map(Term).collect())
-    }
 
     /// The first entry of this leader's own term, or the later one that ends a recovery.
     pub fn own_entry(&self) -> LogIndex {

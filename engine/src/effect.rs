@@ -3,6 +3,7 @@
 //! Effects are not replicated state: every replica may gather them, only the primary's executor
 //! delivers them. While nobody listens, gathering costs a comparison per change.
 
+use holdfast_proto::command::{self, CommandSpec, Plan};
 use holdfast_proto::events::EventClasses;
 use holdfast_proto::frame::push::{Denied, NestedCalls};
 use holdfast_proto::resp::encode;
@@ -29,7 +30,11 @@ pub enum Effect {
     Event { class: EventClasses, event: &'static str, db: u16, key: Box<[u8]> },
     /// A key changed, expired, was evicted or deleted.
     Changed { key: Box<[u8]> },
-    /// A script ran a command (a RESP array).
+    /// The request is executed for a client with tracking; [`Self::Read`] follows for what it reads.
+Tracked,
+/// Its script or transaction has read this key.
+Read { key: Box<[u8]> },
+/// A script ran a command (a RESP array).
     Called { db: u16, command: Box<[u8]> },
     /// A script's user may not use this command, key or channel.
     Denied { object: Denied, name: Box<[u8]> },
@@ -48,7 +53,9 @@ pub(crate) struct Effects {
     pub(crate) list: Vec<Effect>,
     /// One element for each command of the table that was called.
     pub(crate) nested_calls: Vec<NestedCalls>,
-    /// Of the list, unless that is empty.
+    /// The present request has [`Effect::Tracked`].
+is_tracked: bool,
+/// Of the list, unless that is empty.
     bytes: usize,
     /// So many fewer than [`BYTES_MAX`] are told, for want of memory.
     spared: usize,
@@ -61,7 +68,8 @@ impl Effect {
 
 impl Effects {
     pub(crate) fn move_to(&mut self, out: &mut Vec<Effect>) {
-        out.append(&mut self.list);
+        self.is_tracked = false;
+out.append(&mut self.list);
         self.list.shrink_to(Effect::KEPT_MAX);
     }
 
@@ -83,7 +91,7 @@ impl Effects {
         if self.bytes >= BYTES_MAX - self.spared {
             tracing::warn!("a command publishes or changes too much: the rest is not told");
             // Nobody may keep a key of whose change it does not hear.
-            self.list.extend(self.watched.keys.then_some(Effect::AllChanged));
+            self.list.extend(self.tells_changes().then_some(Effect::AllChanged));
         }
     }
 
@@ -94,15 +102,44 @@ impl Effects {
         }
     }
 
-    #[inline]
-    pub(crate) fn changed(&mut self, key: &[u8]) {
-        if self.watched.keys {
+    /// Until the request ends, tells what it reads.
+pub(crate) fn track(&mut self) {
+self.is_tracked = true;
+self.add(0, || Effect::Tracked);
+}
+
+/// A script or transaction has run this command.
+#[inline]
+pub(crate) fn read(&mut self, spec: &CommandSpec, args: &[&[u8]]) {
+if self.is_tracked && spec.is_readonly() && spec.plan != Plan::Script
+&& let Ok(positions) = command::keys(spec, args) {
+for key in positions.iter().map(|position| args[position.index as usize]) {
+self.add(key.len(), || Effect::Read { key: key.into() });
+}
+}
+}
+
+/// A tracked request may change what it has read, while nobody else tracks anything.
+#[inline]
+fn tells_changes(&self) -> bool {
+self.watched.keys || self.is_tracked
+}
+
+/// Forgets what the present request has done.
+pub(crate) fn clear(&mut self) {
+self.is_tracked = false;
+self.list.clear();
+}
+
+#[inline]
+pub(crate) fn changed(&mut self, key: &[u8]) {
+if self.tells_changes() {
             self.add(key.len(), || Effect::Changed { key: key.into() });
         }
     }
 
     pub(crate) fn all_changed(&mut self) {
-        if self.watched.keys {
+if self.tells_changes() {
             self.add(0, || Effect::AllChanged);
         }
     }

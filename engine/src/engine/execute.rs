@@ -174,7 +174,7 @@ impl Engine {
         execution.at = request.end;
         self.space.no_touch = false;
         if self.space.recorder.aborted.take().is_some() {
-            self.space.effects.list.clear();
+            self.space.effects.clear();
             out.effects.truncate(effects);
             self.abort_since(changes);
         } else if !self.space.waiters.is_empty() {
@@ -276,6 +276,9 @@ impl Engine {
             position: 0,
         };
         self.heed_flags(header.flags);
+if header.flags & flags::TRACK != 0 {
+self.space.effects.track();
+}
         let (mut start, memory) = (out.buf.len(), self.space.memory_of(place.db));
         self.holding.begin_reply(start);
         let mut logged = Logged::AsEffects;
@@ -491,6 +494,7 @@ impl Engine {
         let (has_failed, blocked) = (ctx.reply.is_error(), ctx.blocked);
         if place.in_exec {
             self.space.effects.count_nested(command.spec.index, has_failed);
+self.space.effects.read(command.spec, args);
         }
         (verdict, blocked)
     }

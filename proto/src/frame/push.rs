@@ -317,21 +317,24 @@ impl<'a> SlowClient<'a> {
     }
 }
 
-/// Begins an invalidation's frame; the caller appends each key behind its length (`u32`), then
-/// calls [`finish_invalidate`] with what is returned. `cause`: the tag of the request that changed
-/// the keys, 0 for none.
-pub fn begin_invalidate(out: &mut Vec<u8>, cause: u64) -> usize {
-    let start = out.len();
-    out.put_u32_le(0);
-    out.put_u8(super::KIND_INVALIDATE);
-    out.put_u64_le(cause);
-    start
+/// Appends an invalidation. `cause`: the tag of the request that changed the keys, 0 for none.
+pub fn push_invalidate(out: &mut Vec<u8>, cause: u64, keys: &[&[u8]]) {
+    push_keys(out, super::KIND_INVALIDATE, cause, keys);
 }
 
-/// Ends an invalidation's frame.
-pub fn finish_invalidate(out: &mut [u8], start: usize) {
-    let len = (out.len() - start - 4) as u32;
-    out[start..start + 4].copy_from_slice(&len.to_le_bytes());
+/// Appends a [`Response::Tracked`](super::Response::Tracked).
+pub fn push_tracked(out: &mut Vec<u8>, tag: u64, keys: &[&[u8]]) {
+    push_keys(out, super::KIND_TRACKED, tag, keys);
+}
+
+fn push_keys(out: &mut Vec<u8>, kind: u8, tag: u64, keys: &[&[u8]]) {
+    out.put_u32_le(9 + keys.iter().map(|key| 4 + key.len() as u32).sum::<u32>());
+    out.put_u8(kind);
+    out.put_u64_le(tag);
+    for key in keys {
+        out.put_u32_le(key.len() as u32);
+        out.put_slice(key);
+    }
 }
 
 /// The keys of an invalidation: none for "every key".

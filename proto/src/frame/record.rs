@@ -124,7 +124,7 @@ pub mod flags {
     /// Of records, set as [`OUT_OF_MEMORY`] is: too few replicas follow, so commands that write are answered
     /// with an error.
     pub const NO_REPLICAS: u8 = RESENT;
-    /// The keys of this read are remembered for the worker: it is told when one changes.
+    /// The keys that this read, script or transaction reads are remembered for the worker: it is told when one changes.
     pub const TRACK: u8 = 1 << 6;
     /// Of reads, which never have [`REFUSED`]: what DUMP writes is for Valkey, where the formats differ.
     pub const VALKEY: u8 = REFUSED;

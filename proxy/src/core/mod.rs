@@ -631,6 +631,7 @@ impl WorkerCore {
             Response::Registered { number } => self.handle_registered(link, number),
             Response::Message { message } => self.handle_message(link, &message),
             Response::Invalidate { keys } => self.handle_invalidate(keys),
+Response::Tracked { keys } => self.handle_tracked(keys),
             Response::Denied { tag, object, name } => self.handle_denied(tag, object, &name),
             Response::Called { db, command } => self.handle_called(db, &command),
             Response::NestedCalls { counts } => self.stats.count_nested(&counts),
@@ -739,8 +740,9 @@ impl WorkerCore {
         if self.clients.of_generation(index, generation).is_none() {
             return;
         }
-        match (request.kind, status) {
-            (Kind::Read(ReadOp::WatchVersions), AnswerStatus::WatchVersions) => {
+        // A cached reply, or one of a former primary, is of keys that nobody watches over.
+let is_tracked = request.is_tracked && self.upstream.is_answered_by_primary(request.shard);
+match (request.kind, status) { (Kind::Read(ReadOp::WatchVersions), AnswerStatus::WatchVersions) => {
                 self.take_watches(index, request, payload);
                 self.clients.answer(index, reply, encode::OK);
             }
@@ -749,7 +751,8 @@ impl WorkerCore {
                 self.clients.answer(index, reply, payload);
             }
             (Kind::Write(RecordOp::Exec), _) => {
-                self.finish_exec(index, reply, payload, &request.body);
+                let untracked = if is_tracked { &Bytes::new() } else { &request.body };
+self.finish_exec(index, reply, payload, untracked);
             }
             _ => {
                 if payload.starts_with(b"-NOSCRIPT") {
@@ -759,7 +762,7 @@ impl WorkerCore {
                 if request.flags & flags::TRACK != 0 {
                     match request.kind {
                         Kind::Read(_) => self.remember_read_keys(request),
-                        // Nodes note readers of reads only.
+                        Kind::Write(_) if is_tracked => {}
                         Kind::Write(_) => self.invalidate_read(asker, &request.body),
                     }
                 } else if self.is_overtaken(asker)

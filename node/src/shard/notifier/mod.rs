@@ -253,9 +253,7 @@ impl Notifier {
         }
     }
 
-    fn deliver_effects(
-        &mut self,
-        engine: &Engine,
+    fn deliver_effects(&mut self, engine: &mut Engine,
         replies: &mut Replies,
         outcomes: &mut Outcomes,
         place: u64,
@@ -270,9 +268,16 @@ impl Notifier {
                 out.extend_from_slice(&told);
             }
             replies.count_unasked(record.worker, told.len());
-            if self.watched.keys {
-                self.deliver_invalidations(replies, &effects, (record.worker, record.tag));
-            }
+            let is_tracked = record.flags & flags::TRACK != 0 && effects.contains(&Effect::Tracked);
+if is_tracked {
+self.remember_reads(replies, &effects, record);
+}
+if self.watched.keys || is_tracked {
+self.deliver_invalidations(replies, &effects, (record.worker, record.tag));
+}
+if is_tracked {
+self.forget_surplus(engine, replies, replies.holding());
+}
             self.deliver(engine, replies, &effects, || {
                 *ordinal += 1;
                 Source::Log { shard, index: place, ordinal: *ordinal }

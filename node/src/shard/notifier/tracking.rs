@@ -6,11 +6,11 @@
 
 use crate::link::{Replies, Ticket};
 use crate::memory::growth_bytes_max;
-use bytes::BufMut;
 use holdfast_engine::{Effect, Engine};
 use holdfast_platform::names::{Aging, PREFIX_STEPS_MAX};
 use holdfast_proto::command;
-use holdfast_proto::frame::push::{begin_invalidate, finish_invalidate};
+use holdfast_proto::frame::RecordHeader;
+use holdfast_proto::frame::push::{push_invalidate, push_tracked};
 use holdfast_proto::ids::WorkerId;
 use smallvec::SmallVec;
 use std::collections::BTreeMap;
@@ -112,8 +112,29 @@ impl super::Notifier {
         let Ok(positions) = command::keys(spec, &args) else { return };
         for position in positions.iter() {
             self.tracked.add(args[position.index as usize], worker);
-        }
-        let (keys_max, memory_bytes) = self.tracking_limits;
+}
+self.forget_surplus(engine, replies, newest);
+}
+
+/// A tracked script or transaction was executed.
+pub(super) fn remember_reads(&mut self, replies: &mut Replies, effects: &[Effect], record: &RecordHeader) {
+let mut keys = Vec::new();
+for effect in effects {
+if let Effect::Read { key } = effect && keys.last() != Some(&&key[..]) {
+self.tracked.add(key, record.worker);
+keys.push(&key[..]);
+}
+}
+let Some(out) = replies.output(record.worker) else { return };
+let start = out.len();
+push_tracked(out, record.tag, &keys);
+let bytes = out.len() - start;
+replies.count_unasked(record.worker, bytes);
+}
+
+/// After keys were added. `newest`: the last uncommitted entry.
+pub(super) fn forget_surplus(&mut self, engine: &mut Engine, replies: &mut Replies, newest: Option<Ticket>) {
+let (keys_max, memory_bytes) = self.tracking_limits;
         let holding = replies.holding();
         while let Some((key, readers)) = self.tracked.surplus(keys_max, memory_bytes) {
             // Behind the answers to the reads of that key.
@@ -186,12 +207,8 @@ impl super::Notifier {
     fn invalidate(&self, replies: &mut Replies, worker: WorkerId, cause: u64, keys: &[&[u8]]) {
         replies.refresh(&self.node.links);
         let Some(out) = replies.output(worker) else { return };
-        let start = begin_invalidate(out, cause);
-        for key in keys {
-            out.put_u32_le(key.len() as u32);
-            out.put_slice(key);
-        }
-        finish_invalidate(out, start);
+        let start = out.len();
+push_invalidate(out, cause, keys);
         let bytes = out.len() - start;
         replies.count_unasked(worker, bytes);
     }

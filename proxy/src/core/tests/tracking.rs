@@ -95,14 +95,39 @@ fn keys_read_before_broadcasting_are_not_told() {
     assert_eq!(world.told(client), "");
 }
 
-/// A node notes who reads; of a script that may write nobody knows what it has read.
 #[test]
-fn what_a_script_has_read_is_not_kept() {
+fn what_a_script_or_transaction_has_read_is_invalidated_after_its_reply() {
+for (request, reply, told) in [("EVAL script 1 k", "+v\r\n", "+v "), ("MULTI\nGET k\nEXEC", "*1\r\n+v\r\n", "*1 +v ")] {
+for changes_in_its_batch in [false, true] {
+let mut world = World::new(1);
+let client = world.tracking_client("");
+world.send(client, request);
+world.told(client);
+let sent = world.received_one(0);
+let keys = [&sent.tag().to_le_bytes()[..], b"\x01\0\0\0k"].concat().into();
+world.push(0, Response::Tracked { keys });
+if changes_in_its_batch {
+world.invalidate(0, 0, &["k"]);
+}
+world.reply(0, &sent, reply);
+if !changes_in_its_batch {
+assert_eq!(line(&world.told(client)), told);
+world.invalidate(0, 0, &["k"]);
+}
+let before = if changes_in_its_batch { told } else { "" };
+assert_eq!(line(&world.told(client)), format!("{before}>2 $10 invalidate *1 $1 k "));
+}
+}
+}
+
+/// As after a failover, when the reply is a cached one.
+#[test]
+fn what_a_script_has_read_is_not_kept_unless_its_primary_tracks_it() {
     let mut world = World::new(1);
     let client = world.tracking_client("");
     world.send(client, "EVAL script 1 k");
     let eval = world.received_one(0);
-    assert_eq!(eval.header().flags & TRACK, 0);
+    assert_eq!(eval.header().flags & TRACK, TRACK);
     world.reply(0, &eval, "+v\r\n");
     assert_eq!(line(&world.told(client)), "+v >2 $10 invalidate *1 $1 k ");
     world.send(client, "EVAL_RO script 1 k");

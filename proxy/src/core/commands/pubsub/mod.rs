@@ -768,13 +768,12 @@ impl WorkerCore {
                 write(&mut out, resp3);
                 out.freeze()
             });
-            let backlog = match publisher.filter(|asker| asker.client == index) {
-                Some(own) => client.push_after(own.reply, bytes),
-                None => {
-                    let withheld = client.withheld.add_message(place, bytes);
-                    withheld.unwrap_or_else(|| client.push(bytes))
-                }
-            };
+            let own = publisher.filter(|asker| asker.client == index).map(|asker| asker.reply);
+let withheld = own.is_none().then(|| client.withheld.add_message(place, bytes)).flatten();
+let backlog = withheld.unwrap_or_else(|| match client.last_unanswered([own, client.script_reply]) {
+Some(reply) => client.push_after(reply, bytes),
+None => client.push(bytes),
+});
             self.stats.messages_delivered += 1;
             self.clients.pushed(index, backlog);
         }
