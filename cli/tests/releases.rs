@@ -8,6 +8,7 @@ use crate::content::{call, texts};
 use holdfast_chaos_tests::harness::{Cluster, ClusterOptions};
 use holdfast_cli::client::Connection;
 use serde_json::{Value, json};
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::fs;
 use std::net::TcpListener;
@@ -38,7 +39,26 @@ async fn assert_same_replies(connection: &mut Connection, recorded: &Value) {
     }
 }
 
+/// A program that `.ci/long` builds and names in this variable.
+fn built(variable: &str) -> String {
+    std::env::var(variable).unwrap_or_else(|_| panic!("{variable} is not set"))
+}
+
+/// The bridge converts at once instead of after ten minutes.
+const AT_ONCE: (&str, &str) = ("HOLDFAST_LEVEL_PATIENCE_MS", "0");
+
+async fn await_conversion(data: &Path, replicas: usize) {
+    soon("all replicas are converted", async || {
+        let logs = (1..=3).map(|n| fs::read_to_string(data.join(format!("logs/node-{n}.log"))));
+        logs.map(|log| log.unwrap().matches("converted to the present format").count())
+            .sum::<usize>()
+            >= replicas
+    })
+    .await;
+}
+
 #[tokio::test]
+#[ignore = "needs the bridge: .ci/long"]
 async fn a_killed_cluster_of_ea595525_opens_whole() {
     let (root, expected) = unpack();
     let mut held = None;
@@ -55,37 +75,140 @@ async fn a_killed_cluster_of_ea595525_opens_whole() {
         internal_port: PORTS_HELD + 10,
         binary: HOLDFAST.into(),
     };
-    let (data, at_once) = (root.path().join("data"), [("HOLDFAST_LEVEL_PATIENCE_MS", "0")]);
-    let cluster = Cluster::start_in(&data, &options, &at_once).await.unwrap();
-    soon("all replicas are converted", async || {
-        let logs =
-            (1..=3).map(|n| fs::read_to_string(data.join(format!("logs/node-{n}.log"))).unwrap());
-        logs.map(|log| log.matches("converted to the present format").count()).sum::<usize>() >= 9
-    })
-    .await;
-    cluster.wait_healthy(Duration::from_secs(60)).await.unwrap();
-    let mut connection = cluster.connect().await.unwrap();
-    assert_same_replies(&mut connection, &expected["data"]).await;
-    assert_same_replies(&mut connection, &expected["cluster"]).await;
-    call(&mut connection, &["AUTH", "third", "password-third"]).await;
-    assert_eq!(texts(&call(&mut connection, &["GET", "number:third:3"]).await), ["3"]);
-    // A replica whose files did not load would have been made anew from the others.
-    let topology = cluster.status().await.unwrap().topology.unwrap();
-    assert_eq!((topology.shards.len(), topology.last_raft_id), (3, 9));
+    let data = root.path().join("data");
+    // The second start has no bridge.
+    for bridge in [built("HOLDFAST_TEST_BRIDGE"), String::new()] {
+        let environment = [("HOLDFAST_BRIDGE", &bridge[..]), AT_ONCE];
+        let cluster = Cluster::start_in(&data, &options, &environment).await.unwrap();
+        await_conversion(&data, 9).await;
+        cluster.wait_healthy(Duration::from_secs(60)).await.unwrap();
+        let mut connection = cluster.connect().await.unwrap();
+        assert_same_replies(&mut connection, &expected["data"]).await;
+        assert_same_replies(&mut connection, &expected["cluster"]).await;
+        call(&mut connection, &["AUTH", "third", "password-third"]).await;
+        assert_eq!(texts(&call(&mut connection, &["GET", "number:third:3"]).await), ["3"]);
+        // A replica whose files did not load would have been made anew from the others.
+        let topology = cluster.status().await.unwrap().topology.unwrap();
+        assert_eq!((topology.shards.len(), topology.last_raft_id), (3, 9));
+    }
+}
+
+/// Counts by a command and by a script until `stop`. It reconnects when its proxy restarts, as clients do.
+async fn count(cluster: &Cluster, key: &str, stop: &Cell<bool>) {
+    let requests = [&["INCR", key][..], &["EVAL", "return redis.call('incr', KEYS[1])", "1", key]];
+    let mut counted = 0;
+    while !stop.get() {
+        if let Ok(mut connection) = cluster.connect().await {
+            while !stop.get()
+                && let Ok(reply) = connection.call(requests[counted % 2]).await
+            {
+                counted += 1;
+                assert_eq!(texts(&reply), [counted.to_string()]);
+                tokio::time::sleep(Duration::from_millis(2)).await;
+            }
+        }
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    assert!(counted > 100);
 }
 
 #[tokio::test]
-async fn backups_and_the_archive_of_ea595525_restore_whole() {
-    let (root, expected) = unpack();
-    let folder = root.path().join("new");
+#[ignore = "needs the release and the bridge: .ci/long"]
+async fn a_running_cluster_of_ea595525_is_upgraded_without_a_clients_error() {
+    let root = tempfile::tempdir().unwrap();
+    let (data, installed) = (root.path().join("data"), root.path().join("holdfast"));
+    let install = |program: &str, path: &Path| {
+        assert!(Command::new("install").arg(program).arg(path).status().unwrap().success());
+    };
+    install(&built("HOLDFAST_TEST_RELEASE"), &installed);
+    let options = ClusterOptions { binary: installed.clone(), ..clusters::options(2, 3) };
+    let cluster = Cluster::start_in(&data, &options, &[AT_ONCE]).await.unwrap();
+    let stop = Cell::new(false);
+    let upgrade = async {
+        let bridge = root.path().join("holdfast-bridge");
+        install(HOLDFAST, &installed);
+        install(&built("HOLDFAST_TEST_BRIDGE"), &bridge);
+        clusters::json(&data, &["upgrade"]).await;
+        await_conversion(&data, 6).await;
+        fs::remove_file(bridge).unwrap();
+        clusters::json(&data, &["upgrade"]).await;
+        stop.set(true);
+    };
+    tokio::join!(upgrade, count(&cluster, "{a}", &stop), count(&cluster, "{b}", &stop));
+    let status = cluster.status().await.unwrap();
+    assert_eq!(status.topology.unwrap().last_raft_id, 6, "no replica was made anew");
+}
+
+/// A new cluster, and a command that restores into it from the store of ea595525.
+async fn restoring(root: &Path) -> (Cluster, impl Fn(&[&str]) -> Command) {
+    let (folder, old) = (root.join("new"), root.join("data"));
     let cluster = Cluster::start(&folder, &clusters::options(1, 1)).await.unwrap();
-    let store = format!("file://{}", root.path().join("data/backups").display());
-    let key = root.path().join("data/backup.key");
-    let from = ["--from", &store, "--key-file", key.to_str().unwrap()];
-    let [empty, moment] = ["empty", "moment"].map(|name| expected[name].as_str().unwrap());
-    clusters::json(&folder, &[&["restore", empty], &from[..]].concat()).await;
-    clusters::json(&folder, &[&["restore", "--at", moment], &from[..]].concat()).await;
+    let restore = move |words: &[&str]| {
+        let mut command = clusters::command(&folder, &[&["restore"], words].concat());
+        command.arg("--from").arg(format!("file://{}", old.join("backups").display()));
+        command.arg("--key-file").arg(old.join("backup.key"));
+        command
+    };
+    (cluster, restore)
+}
+
+#[tokio::test]
+#[ignore = "needs the bridge: .ci/long"]
+async fn the_archive_of_ea595525_restores_whole() {
+    let (root, expected) = unpack();
+    let (cluster, restore) = restoring(root.path()).await;
+    let mut command = restore(&["--at", expected["moment"].as_str().unwrap()]);
+    let ended = command.env("HOLDFAST_BRIDGE", built("HOLDFAST_TEST_BRIDGE")).output().unwrap();
+    assert!(ended.status.success(), "{ended:?}");
     assert_same_replies(&mut cluster.connect().await.unwrap(), &expected["data"]).await;
+}
+
+#[tokio::test]
+async fn a_backup_of_ea595525_needs_no_bridge_and_its_archive_asks_for_it() {
+    let (root, expected) = unpack();
+    let (cluster, restore) = restoring(root.path()).await;
+    let ended = restore(&["--at", expected["moment"].as_str().unwrap()]).output().unwrap();
+    assert!(String::from_utf8_lossy(&ended.stderr).contains("deploy/build-bridge"), "{ended:?}");
+    let mut connection = cluster.connect().await.unwrap();
+    assert_eq!(
+        (ended.status.code(), texts(&call(&mut connection, &["DBSIZE"]).await)),
+        (Some(1), vec!["0".to_owned()])
+    );
+    let ended = restore(&[expected["empty"].as_str().unwrap()]).output().unwrap();
+    assert!(ended.status.success(), "{ended:?}");
+
+}
+
+#[test]
+fn a_data_directory_of_ea595525_is_left_to_the_bridge() {
+    let (root, _) = unpack();
+    let (data, config) = (root.path().join("data"), root.path().join("node.toml"));
+    let mut node = json!({"cluster-id": "0a".repeat(16), "secret": "0b".repeat(32), "data-dir": data.join("node-1")});
+    node["sentinels"] = json!([format!("127.0.0.1:{}", clusters::ports())]);
+    for name in ["link", "peer", "heartbeat", "control", "metrics"] {
+        node[format!("{name}-listen")] = json!("127.0.0.1:0");
+    }
+    fs::write(&config, toml::to_string(&node).unwrap()).unwrap();
+    let before = tree(&data);
+    let run = |words: &[&str], path: &Path, bridge: &str| {
+        let mut command = Command::new("timeout");
+        command.args(["20", HOLDFAST]).args(words).arg(path).env("HOLDFAST_BRIDGE", bridge);
+        let ended = command.output().unwrap();
+        assert_eq!(tree(&data), before, "{words:?}");
+        (ended.status.code(), String::from_utf8([ended.stdout, ended.stderr].concat()).unwrap())
+    };
+    // This build in the bridge's place must not start itself for ever.
+    for (words, path, bridge) in [
+        (["up", "--data-dir"], &data, ""),
+        (["node", "--config"], &config, ""),
+        (["node", "--config"], &config, HOLDFAST),
+    ] {
+        let (code, said) = run(&words, path, bridge);
+        assert!(code == Some(1) && said.contains("deploy/build-bridge"), "{said}");
+    }
+    let (_, said) = run(&["node", "--config"], &config, "/bin/echo");
+    assert!(said.starts_with(&format!("node --config {}\n", config.display())), "{said}");
+    assert_eq!(run(&["up", "--needs-bridge", "--data-dir"], &data, "").1, "true\n");
 }
 
 /// Every file and directory below `folder`, with the content of files.

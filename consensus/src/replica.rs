@@ -435,7 +435,6 @@ impl Replica {
         self.propose_entry(entry)
     }
 
-
     /// The first entry of this leader's own term, or the later one that ends a recovery.
     pub fn own_entry(&self) -> LogIndex {
         LogIndex(self.term_start)

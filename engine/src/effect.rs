@@ -31,10 +31,10 @@ pub enum Effect {
     /// A key changed, expired, was evicted or deleted.
     Changed { key: Box<[u8]> },
     /// The request is executed for a client with tracking; [`Self::Read`] follows for what it reads.
-Tracked,
-/// Its script or transaction has read this key.
-Read { key: Box<[u8]> },
-/// A script ran a command (a RESP array).
+    Tracked,
+    /// Its script or transaction has read this key.
+    Read { key: Box<[u8]> },
+    /// A script ran a command (a RESP array).
     Called { db: u16, command: Box<[u8]> },
     /// A script's user may not use this command, key or channel.
     Denied { object: Denied, name: Box<[u8]> },
@@ -54,8 +54,8 @@ pub(crate) struct Effects {
     /// One element for each command of the table that was called.
     pub(crate) nested_calls: Vec<NestedCalls>,
     /// The present request has [`Effect::Tracked`].
-is_tracked: bool,
-/// Of the list, unless that is empty.
+    is_tracked: bool,
+    /// Of the list, unless that is empty.
     bytes: usize,
     /// So many fewer than [`BYTES_MAX`] are told, for want of memory.
     spared: usize,
@@ -69,7 +69,7 @@ impl Effect {
 impl Effects {
     pub(crate) fn move_to(&mut self, out: &mut Vec<Effect>) {
         self.is_tracked = false;
-out.append(&mut self.list);
+        out.append(&mut self.list);
         self.list.shrink_to(Effect::KEPT_MAX);
     }
 
@@ -103,43 +103,46 @@ out.append(&mut self.list);
     }
 
     /// Until the request ends, tells what it reads.
-pub(crate) fn track(&mut self) {
-self.is_tracked = true;
-self.add(0, || Effect::Tracked);
-}
+    pub(crate) fn track(&mut self) {
+        self.is_tracked = true;
+        self.add(0, || Effect::Tracked);
+    }
 
-/// A script or transaction has run this command.
-#[inline]
-pub(crate) fn read(&mut self, spec: &CommandSpec, args: &[&[u8]]) {
-if self.is_tracked && spec.is_readonly() && spec.plan != Plan::Script
-&& let Ok(positions) = command::keys(spec, args) {
-for key in positions.iter().map(|position| args[position.index as usize]) {
-self.add(key.len(), || Effect::Read { key: key.into() });
-}
-}
-}
+    /// A script or transaction has run this command.
+    #[inline]
+    pub(crate) fn read(&mut self, spec: &CommandSpec, args: &[&[u8]]) {
+        if self.is_tracked
+            && spec.is_readonly()
+            && spec.plan != Plan::Script
+            && let Ok(positions) = command::keys(spec, args)
+        {
+            for key in positions.iter().map(|position| args[position.index as usize]) {
+                self.add(key.len(), || Effect::Read { key: key.into() });
+            }
+        }
+    }
 
-/// A tracked request may change what it has read, while nobody else tracks anything.
-#[inline]
-fn tells_changes(&self) -> bool {
-self.watched.keys || self.is_tracked
-}
+    /// A tracked request may change what it has read, while nobody else tracks anything.
+    #[inline]
+    fn tells_changes(&self) -> bool {
+        self.watched.keys || self.is_tracked
+    }
 
-/// Forgets what the present request has done.
-pub(crate) fn clear(&mut self) {
-self.is_tracked = false;
-self.list.clear();
-}
+    /// Forgets what the present request has done.
+    pub(crate) fn clear(&mut self) {
+        self.is_tracked = false;
+        self.list.clear();
+    }
 
-#[inline]
-pub(crate) fn changed(&mut self, key: &[u8]) {
-if self.tells_changes() {
+    #[inline]
+    pub(crate) fn changed(&mut self, key: &[u8]) {
+        if self.tells_changes() {
             self.add(key.len(), || Effect::Changed { key: key.into() });
         }
     }
 
     pub(crate) fn all_changed(&mut self) {
-if self.tells_changes() {
+        if self.tells_changes() {
             self.add(0, || Effect::AllChanged);
         }
     }

@@ -210,9 +210,9 @@ pub enum Response {
     /// prefix: the tag of the request that changed them (`u64`, 0 for none), then the keys
     /// ([`push::invalidated_keys`]); no key: any may have changed.
     Invalidate { keys: Bytes },
-/// A script or transaction with [`flags::TRACK`] was executed, and the primary remembers the keys that it has read.
-/// Laid out as [`Self::Invalidate`], and sent ahead of the request's own invalidations and answer.
-Tracked { keys: Bytes },
+    /// A script or transaction with [`flags::TRACK`] was executed, and the primary remembers the keys that it has read.
+    /// Laid out as [`Self::Invalidate`], and sent ahead of the request's own invalidations and answer.
+    Tracked { keys: Bytes },
 }
 
 /// A frame that cannot be understood; the link is closed.
@@ -449,13 +449,15 @@ impl Response {
                 out.put_u64_le(*tag);
                 out.put_u64_le(*entry);
             }
-            Self::Message { message: body } | Self::Invalidate { keys: body } | Self::Tracked { keys: body } => {
-out.put_u32_le((1 + body.len()) as u32);
-out.put_u8(match self {
-Self::Message { .. } => KIND_MESSAGE,
-Self::Invalidate { .. } => KIND_INVALIDATE,
-_ => KIND_TRACKED,
-});
+            Self::Message { message: body }
+            | Self::Invalidate { keys: body }
+            | Self::Tracked { keys: body } => {
+                out.put_u32_le((1 + body.len()) as u32);
+                out.put_u8(match self {
+                    Self::Message { .. } => KIND_MESSAGE,
+                    Self::Invalidate { .. } => KIND_INVALIDATE,
+                    _ => KIND_TRACKED,
+                });
                 out.put_slice(body);
             }
         }
@@ -505,7 +507,7 @@ _ => KIND_TRACKED,
             },
             KIND_NESTED_CALLS => Self::NestedCalls { counts: body },
             KIND_INVALIDATE => Self::Invalidate { keys: body },
-KIND_TRACKED => Self::Tracked { keys: body },
+            KIND_TRACKED => Self::Tracked { keys: body },
             other => return Err(FrameError::UnknownKind(other)),
         }))
     }

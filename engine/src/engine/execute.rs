@@ -276,9 +276,9 @@ impl Engine {
             position: 0,
         };
         self.heed_flags(header.flags);
-if header.flags & flags::TRACK != 0 {
-self.space.effects.track();
-}
+        if header.flags & flags::TRACK != 0 {
+            self.space.effects.track();
+        }
         let (mut start, memory) = (out.buf.len(), self.space.memory_of(place.db));
         self.holding.begin_reply(start);
         let mut logged = Logged::AsEffects;
@@ -494,7 +494,7 @@ self.space.effects.track();
         let (has_failed, blocked) = (ctx.reply.is_error(), ctx.blocked);
         if place.in_exec {
             self.space.effects.count_nested(command.spec.index, has_failed);
-self.space.effects.read(command.spec, args);
+            self.space.effects.read(command.spec, args);
         }
         (verdict, blocked)
     }

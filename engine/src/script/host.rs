@@ -260,7 +260,7 @@ impl Host {
         self.execute(spec, args, meter)?;
         if let Some(space) = &mut self.space {
             space.effects.called(self.db, args);
-space.effects.read(spec, args);
+            space.effects.read(spec, args);
             if !self.on_trial {
                 space.effects.count_nested(spec.index, self.reply.starts_with(b"-"));
             }

@@ -124,7 +124,7 @@ fn responses_round_trip() {
         Response::Origin(push::Origin { slots_epoch: 3, term: Term(4) }),
         Response::Message { message: Bytes::from_static(b"m") },
         Response::Invalidate { keys: Bytes::new() },
-Response::Tracked { keys: Bytes::new() },
+        Response::Tracked { keys: Bytes::new() },
         Response::Denied { tag: 5, object: push::Denied::Key, name: Bytes::from_static(b"k") },
         Response::Slow { tag: 5, entry: 6 },
         Response::NestedCalls { counts: Bytes::from_static(&[1; 10]) },

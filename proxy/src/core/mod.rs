@@ -631,7 +631,7 @@ impl WorkerCore {
             Response::Registered { number } => self.handle_registered(link, number),
             Response::Message { message } => self.handle_message(link, &message),
             Response::Invalidate { keys } => self.handle_invalidate(keys),
-Response::Tracked { keys } => self.handle_tracked(keys),
+            Response::Tracked { keys } => self.handle_tracked(keys),
             Response::Denied { tag, object, name } => self.handle_denied(tag, object, &name),
             Response::Called { db, command } => self.handle_called(db, &command),
             Response::NestedCalls { counts } => self.stats.count_nested(&counts),
@@ -741,8 +741,9 @@ Response::Tracked { keys } => self.handle_tracked(keys),
             return;
         }
         // A cached reply, or one of a former primary, is of keys that nobody watches over.
-let is_tracked = request.is_tracked && self.upstream.is_answered_by_primary(request.shard);
-match (request.kind, status) { (Kind::Read(ReadOp::WatchVersions), AnswerStatus::WatchVersions) => {
+        let is_tracked = request.is_tracked && self.upstream.is_answered_by_primary(request.shard);
+        match (request.kind, status) {
+            (Kind::Read(ReadOp::WatchVersions), AnswerStatus::WatchVersions) => {
                 self.take_watches(index, request, payload);
                 self.clients.answer(index, reply, encode::OK);
             }
@@ -752,7 +753,7 @@ match (request.kind, status) { (Kind::Read(ReadOp::WatchVersions), AnswerStatus:
             }
             (Kind::Write(RecordOp::Exec), _) => {
                 let untracked = if is_tracked { &Bytes::new() } else { &request.body };
-self.finish_exec(index, reply, payload, untracked);
+                self.finish_exec(index, reply, payload, untracked);
             }
             _ => {
                 if payload.starts_with(b"-NOSCRIPT") {

@@ -253,7 +253,9 @@ impl Notifier {
         }
     }
 
-    fn deliver_effects(&mut self, engine: &mut Engine,
+    fn deliver_effects(
+        &mut self,
+        engine: &mut Engine,
         replies: &mut Replies,
         outcomes: &mut Outcomes,
         place: u64,
@@ -269,15 +271,15 @@ impl Notifier {
             }
             replies.count_unasked(record.worker, told.len());
             let is_tracked = record.flags & flags::TRACK != 0 && effects.contains(&Effect::Tracked);
-if is_tracked {
-self.remember_reads(replies, &effects, record);
-}
-if self.watched.keys || is_tracked {
-self.deliver_invalidations(replies, &effects, (record.worker, record.tag));
-}
-if is_tracked {
-self.forget_surplus(engine, replies, replies.holding());
-}
+            if is_tracked {
+                self.remember_reads(replies, &effects, record);
+            }
+            if self.watched.keys || is_tracked {
+                self.deliver_invalidations(replies, &effects, (record.worker, record.tag));
+            }
+            if is_tracked {
+                self.forget_surplus(engine, replies, replies.holding());
+            }
             self.deliver(engine, replies, &effects, || {
                 *ordinal += 1;
                 Source::Log { shard, index: place, ordinal: *ordinal }

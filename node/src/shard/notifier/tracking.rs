@@ -112,29 +112,41 @@ impl super::Notifier {
         let Ok(positions) = command::keys(spec, &args) else { return };
         for position in positions.iter() {
             self.tracked.add(args[position.index as usize], worker);
-}
-self.forget_surplus(engine, replies, newest);
-}
+        }
+        self.forget_surplus(engine, replies, newest);
+    }
 
-/// A tracked script or transaction was executed.
-pub(super) fn remember_reads(&mut self, replies: &mut Replies, effects: &[Effect], record: &RecordHeader) {
-let mut keys = Vec::new();
-for effect in effects {
-if let Effect::Read { key } = effect && keys.last() != Some(&&key[..]) {
-self.tracked.add(key, record.worker);
-keys.push(&key[..]);
-}
-}
-let Some(out) = replies.output(record.worker) else { return };
-let start = out.len();
-push_tracked(out, record.tag, &keys);
-let bytes = out.len() - start;
-replies.count_unasked(record.worker, bytes);
-}
+    /// A tracked script or transaction was executed.
+    pub(super) fn remember_reads(
+        &mut self,
+        replies: &mut Replies,
+        effects: &[Effect],
+        record: &RecordHeader,
+    ) {
+        let mut keys = Vec::new();
+        for effect in effects {
+            if let Effect::Read { key } = effect
+                && keys.last() != Some(&&key[..])
+            {
+                self.tracked.add(key, record.worker);
+                keys.push(&key[..]);
+            }
+        }
+        let Some(out) = replies.output(record.worker) else { return };
+        let start = out.len();
+        push_tracked(out, record.tag, &keys);
+        let bytes = out.len() - start;
+        replies.count_unasked(record.worker, bytes);
+    }
 
-/// After keys were added. `newest`: the last uncommitted entry.
-pub(super) fn forget_surplus(&mut self, engine: &mut Engine, replies: &mut Replies, newest: Option<Ticket>) {
-let (keys_max, memory_bytes) = self.tracking_limits;
+    /// After keys were added. `newest`: the last uncommitted entry.
+    pub(super) fn forget_surplus(
+        &mut self,
+        engine: &mut Engine,
+        replies: &mut Replies,
+        newest: Option<Ticket>,
+    ) {
+        let (keys_max, memory_bytes) = self.tracking_limits;
         let holding = replies.holding();
         while let Some((key, readers)) = self.tracked.surplus(keys_max, memory_bytes) {
             // Behind the answers to the reads of that key.
@@ -208,7 +220,7 @@ let (keys_max, memory_bytes) = self.tracking_limits;
         replies.refresh(&self.node.links);
         let Some(out) = replies.output(worker) else { return };
         let start = out.len();
-push_invalidate(out, cause, keys);
+        push_invalidate(out, cause, keys);
         let bytes = out.len() - start;
         replies.count_unasked(worker, bytes);
     }

@@ -217,10 +217,10 @@ pub(crate) struct Client {
     pub(super) slow_since_us: Option<u64>,
     /// Until then it counts as having writes in a shard's backlog.
     pub(crate) backlog_until_us: u64,
-/// The reply to its last script or transaction. Messages wait for it, since it may be what publishes them.
-pub(crate) script_reply: Option<u32>,
-/// The last reply whose keys were tracked before it came. Invalidations wait for it.
-pub(crate) tracked_reply: Option<u32>,
+    /// The reply to its last script or transaction. Messages wait for it, since it may be what publishes them.
+    pub(crate) script_reply: Option<u32>,
+    /// The last reply whose keys were tracked before it came. Invalidations wait for it.
+    pub(crate) tracked_reply: Option<u32>,
     pub(super) pace: Pace,
     /// Records of TLS that its requests have paid for, less those that have come.
     pub(crate) spare_records: i32,
@@ -301,8 +301,8 @@ impl Client {
             active_us: now_us,
             slow_since_us: None,
             backlog_until_us: 0,
-script_reply: None,
-tracked_reply: None,
+            script_reply: None,
+            tracked_reply: None,
             pace: Pace::default(),
             spare_records: 0,
             has_flooded: false,

@@ -168,12 +168,12 @@ impl Client {
     }
 
     /// The latest of these replies that is still out.
-pub(crate) fn last_unanswered(&self, numbers: [Option<u32>; 2]) -> Option<u32> {
-let out = numbers.into_iter().flatten().filter(|number| !self.is_answered(*number));
-out.max_by_key(|number| number.wrapping_sub(self.first_reply))
-}
+    pub(crate) fn last_unanswered(&self, numbers: [Option<u32>; 2]) -> Option<u32> {
+        let out = numbers.into_iter().flatten().filter(|number| !self.is_answered(*number));
+        out.max_by_key(|number| number.wrapping_sub(self.first_reply))
+    }
 
-/// What [`Client::push_after`] left for a reply.
+    /// What [`Client::push_after`] left for a reply.
     #[cold]
     fn take_trailer(&mut self, number: u32) -> Option<BytesMut> {
         let at = self.trailers.iter().position(|(reply, _)| *reply == number)?;

@@ -154,9 +154,9 @@ impl WorkerCore {
                 let raw = client.account.script_body(&request, self.rules_of_scripts().as_deref());
                 let sent = self.submit_for(index, resolved.index, kind, shard, slot, raw, flags);
                 if let Some(((reply, _), client)) = sent.zip(self.clients.get_mut(index)) {
-client.script_reply = Some(reply);
-}
-// A read leaves no script behind.
+                    client.script_reply = Some(reply);
+                }
+                // A read leaves no script behind.
                 if let Some(sha) = brings.filter(|_| logged && sent.is_some()) {
                     self.scripts.note_place(shard, sha);
                 }

@@ -210,25 +210,33 @@ impl WorkerCore {
         let keys = keys_of(&request.body);
         if !self.upstream.is_answered_by_primary(request.shard) {
             return self.invalidate(index, &keys, None);
-}
-self.remember_keys(keys, index, generation);
-}
+        }
+        self.remember_keys(keys, index, generation);
+    }
 
-/// What a script or transaction has read, ahead of its answer. The frame begins with its tag.
-pub(crate) fn handle_tracked(&mut self, mut body: Bytes) {
-let (Ok(tag), Ok(keys)) = (body.try_get_u64_le(), invalidated_keys(body)) else {
-return tracing::error!("a node sent malformed tracked keys");
-};
-let Some(Asker { client: index, generation, reply }) = self.upstream.note_tracked(tag) else { return };
-let client = self.clients.of_generation(index, generation);
-if let Some(client) = client.filter(|client| client.tracking.is_some()) {
-client.tracked_reply = client.last_unanswered([Some(reply), client.tracked_reply]);
-self.remember_keys(keys, index, generation);
-}
-}
+    /// What a script or transaction has read, ahead of its answer. The frame begins with its tag.
+    pub(crate) fn handle_tracked(&mut self, mut body: Bytes) {
+        let (Ok(tag), Ok(keys)) = (body.try_get_u64_le(), invalidated_keys(body)) else {
+            return tracing::error!("a node sent malformed tracked keys");
+        };
+        let Some(Asker { client: index, generation, reply }) = self.upstream.note_tracked(tag)
+        else {
+            return;
+        };
+        let client = self.clients.of_generation(index, generation);
+        if let Some(client) = client.filter(|client| client.tracking.is_some()) {
+            client.tracked_reply = client.last_unanswered([Some(reply), client.tracked_reply]);
+            self.remember_keys(keys, index, generation);
+        }
+    }
 
-fn remember_keys(&mut self, keys: impl IntoIterator<Item = Bytes>, index: ClientIndex, generation: u32) {
-for key in keys {
+    fn remember_keys(
+        &mut self,
+        keys: impl IntoIterator<Item = Bytes>,
+        index: ClientIndex,
+        generation: u32,
+    ) {
+        for key in keys {
             self.tracking.remember(key, (index, generation));
         }
         while let Some((key, readers)) = self.tracking.take_surplus(self.config.client_bytes_max) {
@@ -421,8 +429,8 @@ for key in keys {
             keys.iter().for_each(|key| encode::bulk(&mut out, key));
         }
         let own = writer.filter(|asker| asker.client == target).map(|asker| asker.reply);
-let backlog = match client.last_unanswered([own, client.tracked_reply]) {
-Some(reply) => client.push_after(reply, &out),
+        let backlog = match client.last_unanswered([own, client.tracked_reply]) {
+            Some(reply) => client.push_after(reply, &out),
             None => client.push(&out),
         };
         self.clients.pushed(target, backlog);

@@ -475,7 +475,7 @@ impl WorkerCore {
         let body = encode_exec(&transaction, watches.as_deref(), &client.account, rules.as_deref());
         let kind = Kind::Write(RecordOp::Exec);
         let track = if self.tracks_now(index) { holdfast_proto::frame::flags::TRACK } else { 0 };
-let flags = self.script_flags(!transaction.unpinned, false) | track;
+        let flags = self.script_flags(!transaction.unpinned, false) | track;
         // Queued HELLOs run behind the shard's part: who speaks RESP2 in the end gets no type of RESP3.
         let ends_in_resp2 = transaction.requests().any(|request| {
             request.len() > 1
@@ -488,9 +488,9 @@ let flags = self.script_flags(!transaction.unpinned, false) | track;
         let sent = self.submit_for(index, resolved.index, kind, shard, slot, body, flags);
         if let Some(client) = self.clients.get_mut(index) {
             client.resp3 = resp3;
-client.script_reply = sent.map(|(reply, _)| reply).or(client.script_reply);
-}
-let Some((reply, _)) = sent else {
+            client.script_reply = sent.map(|(reply, _)| reply).or(client.script_reply);
+        }
+        let Some((reply, _)) = sent else {
             if transaction.changes_connection(db) {
                 self.close_after_failed_exec(index);
             }

@@ -97,27 +97,29 @@ fn keys_read_before_broadcasting_are_not_told() {
 
 #[test]
 fn what_a_script_or_transaction_has_read_is_invalidated_after_its_reply() {
-for (request, reply, told) in [("EVAL script 1 k", "+v\r\n", "+v "), ("MULTI\nGET k\nEXEC", "*1\r\n+v\r\n", "*1 +v ")] {
-for changes_in_its_batch in [false, true] {
-let mut world = World::new(1);
-let client = world.tracking_client("");
-world.send(client, request);
-world.told(client);
-let sent = world.received_one(0);
-let keys = [&sent.tag().to_le_bytes()[..], b"\x01\0\0\0k"].concat().into();
-world.push(0, Response::Tracked { keys });
-if changes_in_its_batch {
-world.invalidate(0, 0, &["k"]);
-}
-world.reply(0, &sent, reply);
-if !changes_in_its_batch {
-assert_eq!(line(&world.told(client)), told);
-world.invalidate(0, 0, &["k"]);
-}
-let before = if changes_in_its_batch { told } else { "" };
-assert_eq!(line(&world.told(client)), format!("{before}>2 $10 invalidate *1 $1 k "));
-}
-}
+    for (request, reply, told) in
+        [("EVAL script 1 k", "+v\r\n", "+v "), ("MULTI\nGET k\nEXEC", "*1\r\n+v\r\n", "*1 +v ")]
+    {
+        for changes_in_its_batch in [false, true] {
+            let mut world = World::new(1);
+            let client = world.tracking_client("");
+            world.send(client, request);
+            world.told(client);
+            let sent = world.received_one(0);
+            let keys = [&sent.tag().to_le_bytes()[..], b"\x01\0\0\0k"].concat().into();
+            world.push(0, Response::Tracked { keys });
+            if changes_in_its_batch {
+                world.invalidate(0, 0, &["k"]);
+            }
+            world.reply(0, &sent, reply);
+            if !changes_in_its_batch {
+                assert_eq!(line(&world.told(client)), told);
+                world.invalidate(0, 0, &["k"]);
+            }
+            let before = if changes_in_its_batch { told } else { "" };
+            assert_eq!(line(&world.told(client)), format!("{before}>2 $10 invalidate *1 $1 k "));
+        }
+    }
 }
 
 /// As after a failover, when the reply is a cached one.

@@ -241,7 +241,7 @@ impl Upstream {
             slot: draft.slot,
             shard: shard_index,
             attempts: 0,
-is_tracked: false,
+            is_tracked: false,
             is_expendable: false,
             lost: 0,
             outlived: 0,
@@ -319,7 +319,7 @@ is_tracked: false,
             self.tell_moment(link_index);
         }
         let tag = self.requests.renew_tag(index);
-self.requests.get_mut(index).is_tracked = false;
+        self.requests.get_mut(index).is_tracked = false;
         let anew = self.requests.get(index).attempts == 0;
         if anew {
             self.take_seq(index);
@@ -469,13 +469,13 @@ self.requests.get_mut(index).is_tracked = false;
     }
 
     /// Notes [`Request::is_tracked`], and returns who has asked.
-pub(crate) fn note_tracked(&mut self, tag: u64) -> Option<Asker> {
-let request = self.requests.get_mut(self.requests.of_tag(tag)?);
-request.is_tracked = true;
-request.owner.asker()
-}
+    pub(crate) fn note_tracked(&mut self, tag: u64) -> Option<Asker> {
+        let request = self.requests.get_mut(self.requests.of_tag(tag)?);
+        request.is_tracked = true;
+        request.owner.asker()
+    }
 
-/// [`Self::asker_of_tag`] by handle.
+    /// [`Self::asker_of_tag`] by handle.
     pub(crate) fn asker_of(&self, handle: Handle) -> Option<Asker> {
         self.requests.resolve(handle)?.owner.asker()
     }

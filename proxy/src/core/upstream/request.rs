@@ -117,8 +117,8 @@ pub(crate) struct Request {
     pub(crate) shard: ShardIndex,
     /// How often it was sent. 0 means that it surely was not executed.
     pub(crate) attempts: u32,
-/// The node that has it now remembers what this script or transaction has read.
-pub(crate) is_tracked: bool,
+    /// The node that has it now remembers what this script or transaction has read.
+    pub(crate) is_tracked: bool,
     /// Its client's input has ended, and it is stuck at a primary or may block. If the shard defers it or loses its
     /// primary it is not sent again, and the rest of the client's pipeline is dropped.
     pub(crate) is_expendable: bool,

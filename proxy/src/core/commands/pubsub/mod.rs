@@ -769,11 +769,14 @@ impl WorkerCore {
                 out.freeze()
             });
             let own = publisher.filter(|asker| asker.client == index).map(|asker| asker.reply);
-let withheld = own.is_none().then(|| client.withheld.add_message(place, bytes)).flatten();
-let backlog = withheld.unwrap_or_else(|| match client.last_unanswered([own, client.script_reply]) {
-Some(reply) => client.push_after(reply, bytes),
-None => client.push(bytes),
-});
+            let withheld =
+                own.is_none().then(|| client.withheld.add_message(place, bytes)).flatten();
+            let backlog = withheld.unwrap_or_else(|| {
+                match client.last_unanswered([own, client.script_reply]) {
+                    Some(reply) => client.push_after(reply, bytes),
+                    None => client.push(bytes),
+                }
+            });
             self.stats.messages_delivered += 1;
             self.clients.pushed(index, backlog);
         }
