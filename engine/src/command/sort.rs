@@ -144,6 +144,10 @@ fn admit_names<'a>(
 
 fn run(ctx: &mut Ctx<'_>, args: &[&[u8]], may_store: bool) -> CommandResult {
     let options = Options::parse(&args[2..], may_store)?;
+    if ctx.keys.clock().script && options.store.is_none() && ctx.keys.space().executes_first() {
+        // A follower would have a set in another order, and so look up and delete other expired keys.
+        ctx.keys.only_read();
+    }
     let (elements, is_set) = Elements::read(ctx, args[1])?;
     let lookups = &mut Lookups { left: Some(REPLY_BYTES_MAX), paid_to: REPLY_BYTES_MAX };
     // A BY pattern without a star names no key: elements keep the order that they are stored in.

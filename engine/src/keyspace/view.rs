@@ -95,6 +95,11 @@ impl Keys<'_> {
         self.space.dbs[usize::from(self.db)].key_count()
     }
 
+    /// From here on expired keys are only treated as missing, and the command must change nothing.
+    pub(crate) fn only_read(&mut self) {
+        self.clock.apply = false;
+    }
+
     /// The whole store, for commands about databases.
     pub(crate) fn space(&mut self) -> &mut Keyspace {
         self.space
