@@ -461,7 +461,7 @@ async fn large_scripts_of_many_shards_end_no_node() {
 }
 
 #[tokio::test]
-async fn a_backlog_of_one_long_script_is_replayed_without_room_for_its_code() {
+async fn many_calls_of_a_long_script_are_replayed_on_a_smaller_node() {
     const CALLS: i64 = 600;
     let folder = tempfile::tempdir().unwrap();
     let roomy = Cluster::start(folder.path(), &clusters::options(1, 1)).await.unwrap();

@@ -8,7 +8,6 @@
 
 mod apply_lag;
 mod catch_up;
-mod disk_space;
 mod group;
 mod log_index;
 mod pacing;

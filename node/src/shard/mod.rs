@@ -35,7 +35,6 @@ use holdfast_proto::v1;
 use memory::Memory;
 use notifier::Notifier;
 use poison::Guard;
-use primary::admission::Admission;
 use primary::duties::Duties;
 use primary::reads::Reads;
 use primary::{Pipeline, moves, quarantine};
@@ -104,7 +103,6 @@ impl Executor {
                 .quarantine
                 .add(id, clock::wall_ms().saturating_add_signed(-engine.clock_ahead_ms()));
         }
-        let admission = Admission::new(node.executing.clone(), shared.execution.transient.clone());
         let mut executor = Self {
             primary: false,
             stopped: false,
@@ -115,7 +113,7 @@ impl Executor {
             pipeline,
             reads: Reads::default(),
             duties: Duties::default(),
-            memory: Memory { limit: Default::default(), admission, defrag: Default::default() },
+            memory: Memory::new(node.executing.clone(), shared.execution.transient.clone()),
             guard: Guard::new(marker.clone()),
             repair: Repair::default(),
             checkpoint: CheckpointJob::new(

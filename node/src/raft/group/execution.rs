@@ -4,10 +4,10 @@
 //! The executor is told the entry's index beforehand. So nothing else may be proposed while it has a batch, and
 //! requests of the sentinels that would do so wait.
 
+use super::disk_space::is_long;
 use super::{Group, Shell};
 use crate::hosting;
 use crate::link::Ticket;
-use crate::raft::disk_space::is_long;
 use crate::shared::messages::{HostEvent, OrderAsker, RepairMessage, Requests, ToExecutor};
 use crate::shared::records::{InternalRecord, Reservations, answer_chunk, without_commands};
 use crate::sync::lock::lock;

@@ -1,5 +1,6 @@
 //! One replica on the consensus thread: what waits for it, and what its outputs set in motion.
 
+mod disk_space;
 mod execution;
 mod flow;
 mod orders;
@@ -9,7 +10,7 @@ mod stall;
 use super::Shell;
 use super::apply_lag::ApplyLag;
 use super::catch_up::CatchUp;
-use super::disk_space::Disks;
+
 use super::log_index::EntryCount;
 use super::pacing::Pacing;
 use super::proposal::Pending;
@@ -24,6 +25,7 @@ use crate::shared::messages::{GroupParts, HostEvent, OrderAsker, ShardHandle, To
 use crate::shared::records::{InternalRecord, Reservations, WriteChunk, answer_chunk};
 use crate::shared::replica::Follower;
 use bytes::Bytes;
+use disk_space::Disks;
 use execution::Executing;
 use holdfast_consensus::deputy;
 use holdfast_consensus::{Committed, Outputs, Recovery, Replica, Role, RoleChange};
@@ -119,7 +121,7 @@ pub(crate) struct Group {
     catch_up: CatchUp,
     /// Orders that are done when something happens.
     awaited: Vec<(Awaited, OrderAsker)>,
-    pub(super) disks: Disks,
+    disks: Disks,
     pub(super) entry_count: EntryCount,
     /// Members that are given up, whose votes this one has, and what they would say.
     absent: Vec<RaftId>,

@@ -420,7 +420,7 @@ impl Executor {
         let used_memory = self.shared.data.used_bytes();
         let len_bytes = self.node.checkpoints.len_bytes(&job.folder, job.last_index);
         job.last_bytes = (used_memory, len_bytes.unwrap_or(used_memory));
-        self.memory.defrag.note_packed(&self.engine);
+        self.memory.note_loaded(&self.engine);
     }
 
     pub(super) fn scrub(&self) {

@@ -1,21 +1,20 @@
 //! `maxmemory`: while this replica is the primary it gives up keys, by records of its own, or has
 //! commands refused that need memory.
 //!
-//! The limit is the cluster's and each shard has an equal share of it. Measured is the engine's own
-//! account of its data, which all replicas agree on; what is refused is decided before a record is
-//! proposed and stands in the record, so that every replica refuses the same. So does how much all that is under
-//! way may add, which is counted where it is applied.
+//! The limit is the cluster's, and each shard has an equal share of it. It is compared with the engine's own account of
+//! its data. What the process really takes is the matter of [`admission`] and [`defrag`].
 
+mod admission;
 mod defrag;
 
 use super::Executor;
-use super::primary::admission::Admission;
-
-use crate::memory::pool::queue_bytes;
+use crate::memory::pool::{Account, queue_bytes};
+use crate::memory::transient::Gauge;
 use crate::memory::{Waste, growth_bytes_max, nearness};
 use crate::shared::messages::ToConsensus;
 use crate::shared::records::{InternalRecord, may_propose, under_way_from};
 use crate::sync::lock::lock;
+use admission::Admission;
 use holdfast_engine::{Engine, EvictPolicy, EvictionConfig, NO_GROWTH, ReplyBounds, Victim};
 use holdfast_proto::parameters::ClusterSettings;
 use std::cell::Cell;
@@ -55,7 +54,19 @@ const KNOWN_CODE_MAX: usize = 1024;
 pub(super) struct Memory {
     pub(super) limit: MemoryLimit,
     pub(super) admission: Admission,
-    pub(super) defrag: defrag::Defrag,
+    defrag: defrag::Defrag,
+}
+
+impl Memory {
+    pub(super) fn new(executing: Account, transient: Gauge) -> Self {
+        let admission = Admission::new(executing, transient);
+        Self { limit: MemoryLimit::default(), admission, defrag: Default::default() }
+    }
+
+    /// The state has just been loaded, and so is as dense as it gets.
+    pub(super) fn note_loaded(&mut self, engine: &Engine) {
+        self.defrag.note_packed(engine);
+    }
 }
 
 /// The limit and how it is kept.

@@ -5,7 +5,6 @@
 //! else until that entry is back. A batch whose entry is committed needs no applying. If another entry is committed in
 //! its place, the state is [repaired](super::repair).
 
-pub(super) mod admission;
 pub(super) mod audit;
 pub(super) mod duties;
 mod holds;
@@ -69,7 +68,7 @@ pub(super) struct Pipeline {
     pub(super) next: Option<Requests>,
     /// Something needs a committed state, so the next batch waits until the others are committed.
     pub(super) is_draining: bool,
-    /// The next batch waits for [admission](admission).
+    /// The next batch waits for room in the memory pool.
     pub(super) awaits_memory: bool,
     /// The last entry whose output has messages: later ones must not overtake them.
     pub(super) messages_until: LogIndex,

@@ -1,8 +1,9 @@
 //! What a primary does when disks fill up: it goes where there is room, or refuses writes in time. Every replica
 //! keeps less of its log, and a follower stays behind rather than fill its disk.
 
-use super::log_index::{self, Extent};
-use super::{Group, HEARTBEAT, HEARTBEAT_RESPONSE, Shell};
+use super::Group;
+use crate::raft::log_index::{self, Extent};
+use crate::raft::{HEARTBEAT, HEARTBEAT_RESPONSE, Shell};
 use crate::shared::messages::{HostEvent, ToExecutor};
 use crate::shared::records::{InternalRecord, without_commands};
 use crate::sync::lock::lock;
@@ -183,7 +184,7 @@ impl Group {
 
     /// Leaves out expiries and evictions whose names are too long for what is left of the disks: the log of all replicas there
     /// would wait for room in the middle of the entry. They may take the room that clients leave, and the executor finds them again.
-    pub(super) fn fit_deletions(
+    pub(in crate::raft) fn fit_deletions(
         &mut self,
         now: Duration,
         room: &Room,
