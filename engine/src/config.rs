@@ -10,9 +10,6 @@ pub struct EngineConfig {
     pub databases: u16,
     /// Secret key of every hash table, against crafted collisions. Part of the replicated state.
     pub hash_seed: u64,
-    /// Instructions after which a script is stopped. All replicas count alike; a figure that differs
-    /// between them would let their states differ. Larger lets one client hold up a shard for longer.
-    pub script_budget: u64,
     /// When the packed encodings give way to the big ones, and what scripts may hold, until a record or a checkpoint says otherwise.
     pub limits: EngineLimits,
     /// The highest behaviour level of a checkpoint that is loaded. The simulation plays builds that know another.
@@ -48,10 +45,6 @@ pub(crate) const SCRIPT_MEMORY_MAX: usize = 128 << 20;
 const SCRIPT_MEMORY_MIN: usize = 8 << 20;
 /// A script takes up to five times its bound for a moment, and `maxmemory` leaves two fifths of a node for everything else.
 const SCRIPT_PART_OF_NODE: u64 = 16;
-
-/// About five seconds of a core of today (1e8 instructions per second), like the five seconds after
-/// which Redis calls itself busy.
-pub const SCRIPT_BUDGET_DEFAULT: u64 = 500_000_000;
 
 /// No limit of a list node's elements.
 pub(crate) const LIST_ENTRIES_MAX: usize = u32::MAX as usize;
@@ -177,7 +170,6 @@ impl Default for EngineConfig {
         Self {
             databases: 16,
             hash_seed: 0x9e37_79b9_7f4a_7c15,
-            script_budget: SCRIPT_BUDGET_DEFAULT,
             level_max: crate::LEVEL,
             limits: EngineLimits::REDIS,
         }

@@ -113,7 +113,7 @@ struct Place {
 
 impl Engine {
     pub fn new(cfg: EngineConfig) -> Self {
-        let space = Keyspace::new(cfg.databases, cfg.hash_seed, cfg.script_budget);
+        let space = Keyspace::new(cfg.databases, cfg.hash_seed);
         let read_rng = Rng::new(cfg.hash_seed, 0, 0);
         Self {
             cfg,
@@ -137,7 +137,6 @@ impl Engine {
     #[inline]
     fn end_record(&mut self, out: &mut Outcomes) {
         self.space.end_lookups(&self.cfg.limits);
-        self.space.scripting.end_record();
         if !self.space.effects.list.is_empty() {
             self.space.effects.move_to(&mut out.effects);
         }
@@ -287,32 +286,6 @@ impl Engine {
     /// Gives a primary's scripts and transactions the process to ask.
     pub fn serve_in(&mut self, server: Option<Arc<dyn crate::Server>>) {
         self.space.server = server;
-    }
-
-    /// For an engine that shares its process with others.
-    pub fn bound_interpreter(&mut self, bounds: crate::InterpreterBounds) {
-        self.space.scripting.bounds = bounds;
-    }
-
-    /// Whether the process has had room for the code of the last script.
-    #[inline]
-    pub fn code_room(&self) -> crate::CodeRoom {
-        self.space.scripting.code_room
-    }
-
-    /// Code stays whatever the bounds say, until the room is [given back](Self::give_code_room_back). For one engine at a time.
-    pub fn borrow_code_room(&mut self) {
-        self.space.scripting.code_room = crate::CodeRoom::Borrowed;
-    }
-
-    /// See [`Self::borrow_code_room`].
-    pub fn give_code_room_back(&mut self) {
-        self.space.scripting.look_at_code_room(false);
-    }
-
-    /// To be called every so often: code that was not used since goes if others need its room.
-    pub fn drop_idle_code(&mut self) {
-        self.space.scripting.drop_idle_code();
     }
 
     /// Equal where the same libraries of functions are loaded.

@@ -1,8 +1,8 @@
 //! The data model and every data command: one [`Engine`] is the state of one shard replica.
 //!
 //! It is a pure, deterministic, single-threaded state machine. There is no clock, no source of
-//! randomness, no I/O and no thread in this crate ([`BusyScript`] and [`Overdue`] let others end scripts and parts of
-//! transactions that only read, and a [`Trial`] waits on a thread of its caller's): cluster time and seeds come with each batch of
+//! randomness, no I/O and no thread in this crate (apart from a primary's scripts, which others can stop through
+//! [`BusyScript`]): cluster time and seeds come with each batch of
 //! the log. Two engines that applied the same log are equal in everything a client can see,
 //! whatever the layout of their hash tables and encodings ([`Engine::digest`] compares them).
 //!
@@ -54,7 +54,7 @@ pub mod value;
 
 pub use audit::AuditPosition;
 pub use checkpoint::{CheckpointOutlet, CheckpointStep, CheckpointSummary, LoadError, TrialLoad};
-pub use config::{EngineConfig, EngineLimits, SCRIPT_BUDGET_DEFAULT};
+pub use config::{EngineConfig, EngineLimits};
 pub use effect::{Effect, Watched};
 pub use engine::{Allowance, Engine, Execution, ReadOutcome, Stats};
 pub use evict::{EvictionConfig, Victim};
@@ -68,6 +68,6 @@ pub use lookahead::{Coming, Lookahead, Records};
 pub use migration::{Gate, MoveError};
 pub use outcome::{Completion, Outcomes};
 pub use record_kinds::{may_run_script, reads_by_script, visit_loaded_code};
-pub use script::{BusyScript, CodeRoom, InterpreterBounds, Kill, Lender, Lent, Trial};
-pub use server::Server;
+pub use script::{BusyScript, Kill};
+pub use server::{Server, Status};
 pub use standalone::Standalone;

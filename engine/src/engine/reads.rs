@@ -94,7 +94,6 @@ impl Engine {
         self.holding.skipped = ctx.reply.skipped();
         let (saw_due, is_blocked) = (ctx.keys.saw_due(), ctx.blocked.is_some());
         self.space.end_lookups(&self.cfg.limits);
-        self.space.scripting.end_record();
         if saw_due && clock.now_ms == self.time_ms {
             // An entry has reached that time, but may never be committed.
             self.space.uncommitted.begin_read(false);

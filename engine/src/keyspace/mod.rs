@@ -128,18 +128,10 @@ pub(crate) struct SlotKeys {
 }
 
 impl Keyspace {
-    pub(crate) fn new(databases: u16, seed: u64, script_budget: u64) -> Self {
+    pub(crate) fn new(databases: u16, seed: u64) -> Self {
         let dbs = (0..databases.max(1)).map(|_| Db::default()).collect();
         let versions = vec![0; WATCH_COUNTERS].into_boxed_slice();
-        Self::made_of(dbs, seed, versions, script_budget)
-    }
 
-    /// Stands where the data was while it is lent to a script; has no database and costs nothing.
-    pub(crate) fn absent() -> Self {
-        Self::made_of(Vec::new(), 0, Box::default(), 0)
-    }
-
-    fn made_of(dbs: Vec<Db>, seed: u64, versions: Box<[u64]>, script_budget: u64) -> Self {
         Self {
             dbs,
             seed,
@@ -149,7 +141,7 @@ impl Keyspace {
             uncommitted: Uncommitted::default(),
             server: None,
             waiters: Waiters::default(),
-            scripting: Scripting::new(script_budget, seed),
+            scripting: Scripting::default(),
             garbage: Vec::new(),
             eviction: EvictionConfig::default(),
             no_touch: false,

@@ -244,15 +244,14 @@ fn what_was_packed_under_higher_limits_stays_so_through_restarts_and_moves() {
     assert_eq!(encodings(&mut pair.target), packed);
 }
 
-/// Each may take half a second, and all are installed by one record.
+/// A follower installs them, and runs no Lua.
 #[test]
 fn libraries_arrive_without_being_run() {
     let mut pair = Pair::with(&[]);
-    let code =
-        b"#!lua name=slow\nfor i = 1, 1e5 do end redis.register_function('f', function() end)";
-    pair.source.primary.engine.space.scripting.restore_library(code, None).unwrap();
-    pair.target.primary.engine =
-        Engine::new(EngineConfig { script_budget: 10_000, ..Default::default() });
+    let function =
+        crate::script::Function { name: b"f".into(), flags: Default::default(), description: None };
+    let scripting = &mut pair.source.primary.engine.space.scripting;
+    scripting.restore_library(b"#!lua name=broken\nerror()", Some(vec![function])).unwrap();
     pair.seal().unwrap();
     pair.target.settle(1, true);
     assert!(pair.target.primary.engine.space.scripting.libraries.function(b"f").is_some());

@@ -1,16 +1,12 @@
 //! EVAL, EVALSHA, SCRIPT and FCALL, FUNCTION.
 
-use super::busy::Busy;
 use super::cache::{EVALUATED_BYTES_MAX, Sha};
-use super::convert::{self, Writer};
-use super::host::Failure;
+use super::execute;
 use super::library::{self, Function, Libraries};
-use super::meter::Stop;
 use super::shebang::{self, Flags};
-use super::vm::{Code, Vm};
+use super::vm::{Code, Invocation};
 use crate::checkpoint::sections::write_functions;
 use crate::command::{Command, CommandResult, Ctx, is_option};
-use crate::config::SCRIPT_MEMORY_MAX;
 use crate::error::CommandError;
 use crate::num::int_arg;
 use crate::replication::effects::Step;
@@ -34,8 +30,26 @@ const NOT_BUSY: CommandError = CommandError::Text("NOTBUSY No scripts in executi
 
 fn eval(ctx: &mut Ctx<'_>, args: &[&[u8]], read_only: bool) -> CommandResult {
     let (keys, rest) = key_args(args)?;
-    let body: Arc<[u8]> = args[1].into();
-    run_script(ctx, &sha1::digest(&body), &body, keys, rest, read_only)
+    let (body, sha) = (args[1], sha1::digest(args[1]));
+    if !ctx.keys.space().scripting.cache.contains(&sha) {
+        compile(ctx, &sha, body)?;
+        // It would push keys out: for a user who may only read, or with no bound but that of a command.
+        if ctx.keys.clock().apply && !read_only && body.len() <= EVALUATED_BYTES_MAX {
+            remember(ctx, body);
+        }
+    }
+    run_script(ctx, &sha, body, keys, rest, read_only)
+}
+
+/// Puts a script that EVAL has brought into the cache.
+fn remember(ctx: &mut Ctx<'_>, body: &[u8]) {
+    let space = ctx.keys.space();
+    space.scripting.cache.insert(body, false);
+    space.recorder.push(Step::CacheScript { is_loaded: false, body });
+    if ctx.out_of_memory {
+        space.scripting.cache.make_room();
+        space.recorder.push(Step::ShrinkScripts);
+    }
 }
 
 fn evalsha(ctx: &mut Ctx<'_>, args: &[&[u8]], read_only: bool) -> CommandResult {
@@ -67,175 +81,30 @@ fn run_script(
     args: &[&[u8]],
     read_only: bool,
 ) -> CommandResult {
-    let (flags, code) = shebang::of_script(body).map_err(error)?;
-    let known = ctx.keys.space().scripting.cache.contains(sha);
-    if !known {
-        compile(ctx, sha, code)?;
-        // It would push keys out: for a user who may only read, or with no bound but that of a command.
-        let is_passing = read_only || body.len() > EVALUATED_BYTES_MAX;
-        if ctx.keys.clock().apply && !is_passing {
-            let is_short = ctx.out_of_memory;
-            let space = ctx.keys.space();
-            space.scripting.cache.insert(body, false);
-            space.recorder.push(Step::CacheScript { is_loaded: false, body });
-            if is_short {
-                space.scripting.cache.make_room();
-                space.recorder.push(Step::ShrinkScripts);
-            }
-        }
-    }
+    let (flags, source) = shebang::of_script(body).map_err(error)?;
     if read_only && flags.is_some_and(|flags| !flags.has(Flags::NO_WRITES)) {
         return Err(CommandError::Text(
             "ERR Can not execute a script with write flag using *_ro command.",
         ));
     }
-    run(ctx, &sha1::to_hex(sha), Code::Script(sha, code), flags, keys, args, read_only)
-}
-
-/// Of a script that the shard does not know yet.
-fn compile(ctx: &mut Ctx<'_>, sha: &Sha, code: &[u8]) -> CommandResult {
-    let compiled = check_length(ctx, code).and_then(|()| {
-        with_vm(ctx, |vm, ctx| {
-            vm.set_memory_max(ctx.limits.script_memory_max);
-            vm.compile(sha, code, "@user_script").map(drop)
-        })
-    });
-    compiled.map_err(|text| error(format!("Error compiling script (new function): {text}")))
-}
-
-/// Compiling holds twenty times the length and more.
-/// With the highest bound its time ends it soon enough.
-fn check_length(ctx: &Ctx<'_>, code: &[u8]) -> Result<(), String> {
-    let memory = ctx.limits.script_memory_max;
-    if memory < SCRIPT_MEMORY_MAX && code.len() > memory / 8 {
-        return Err(format!(
-            "its code is longer than {} bytes, an eighth of script-memory-max",
-            memory / 8
-        ));
-    }
+    let code = Code::Script { sha, source };
+    execute::run(
+        ctx,
+        &Invocation { code, keys, args, resp3: ctx.reply.is_resp3() },
+        flags,
+        read_only,
+    );
     Ok(())
+}
+
+fn compile(ctx: &mut Ctx<'_>, sha: &Sha, body: &[u8]) -> CommandResult {
+    let (_, source) = shebang::of_script(body).map_err(error)?;
+    execute::compile(ctx, sha, source)
+        .map_err(|text| error(format!("Error compiling script (new function): {text}")))
 }
 
 fn error(text: String) -> CommandError {
     CommandError::Owned(format!("ERR {text}"))
-}
-
-/// Runs code with the shard's data lent to it, and writes its result. Without `flags` it is a script
-/// that says nothing about itself.
-fn run(
-    ctx: &mut Ctx<'_>,
-    name: &str,
-    code: Code<'_>,
-    flags: Option<Flags>,
-    keys: &[&[u8]],
-    args: &[&[u8]],
-    read_only: bool,
-) -> CommandResult {
-    // It may have been loaded under another limit.
-    let (Code::Script(_, source) | Code::Function(_, source, _)) = code;
-    check_length(ctx, source).map_err(|text| error(format!("Script not run: {text}")))?;
-    let resp3 = ctx.reply.is_resp3();
-    let logged = ctx.keys.clock().apply;
-
-    let bounds = ctx.keys.space().scripting.bounds(logged, true);
-    let (is_metered, is_function) = (bounds.is_metered, matches!(code, Code::Function(..)));
-    // Only replicas that run it too have to stop at the same instruction.
-    let logged = logged && is_metered;
-    if bounds.budget == 0 {
-        return Err(CommandError::Text(
-            "ERR Script not run: those before it in its transaction have used up script-instructions-max.",
-        ));
-    }
-    let (busy, on_trial) = (bounds.busy.clone(), bounds.turns.is_some());
-    if let Some(busy) = &busy {
-        busy.begin(match code {
-            _ if logged && bounds.promised > 0 => Busy::Begins,
-            _ if logged => Busy::Logged,
-            Code::Script(..) => Busy::Script,
-            Code::Function(..) => Busy::Function,
-        });
-    }
-    let mut is_aborted = false;
-    let act = |vm: &mut Vm, ctx: &mut Ctx<'_>| {
-        vm.set_memory_max(ctx.limits.script_memory_max);
-        vm.shared.host().begin(ctx, keys, read_only, flags, &bounds);
-        let shared = vm.shared.clone();
-        let mut out = Vec::new();
-        let mut result = vm.run(bounds, code, keys, args, |_, value| {
-            let script_resp3 = shared.host().resp3;
-            let mut writer = Writer {
-                out: &mut out,
-                meter: &shared.meter,
-                resp3,
-                script_resp3,
-                overflow: false,
-            };
-            writer.value(value, 0);
-            if writer.overflow {
-                // It has an error already.
-                let _ = shared.charge(out.len() as u64 / 8);
-                out.clear();
-                convert::error(&mut out, b"ERR the result of the script is too large");
-            }
-        });
-        let stopped = result.as_ref().err().and_then(|failure| failure.stopped);
-        let mut host = shared.host();
-        host.end(ctx, stopped.is_some());
-
-        let scripting = &mut ctx.keys.space().scripting;
-        scripting.put_off = match stopped {
-            Some(_) if on_trial => !host.changes,
-            Some(Stop::Work) => host.promised > 0,
-            _ => false,
-        };
-
-        is_aborted = stopped.is_some() && host.has_written;
-        if let Some((failure, text)) = result.as_mut().err().zip(host.stopped_for) {
-            failure.text = text.into();
-        }
-        result.map(|()| out)
-    };
-    let result =
-        if is_function && !is_metered { with_function_vm(ctx, act) } else { with_vm(ctx, act) };
-    if let Some(busy) = &busy {
-        busy.end();
-    }
-    match result {
-        Ok(out) => ctx.reply.raw(&out),
-        Err(mut failure) if is_aborted => {
-            failure.text.extend_from_slice(b" Nothing that its request wrote is kept.");
-            ctx.keys.space().recorder.aborted = Some(failure_reply(name, failure));
-        }
-        Err(failure) => ctx.reply.raw(&failure_reply(name, failure)),
-    }
-    Ok(())
-}
-
-fn failure_reply(name: &str, failure: Failure) -> Vec<u8> {
-    let mut text = failure.text;
-    if let Some((source, line)) = failure.place {
-        text.extend_from_slice(format!(" script: {name}, on {source}:{line}.").as_bytes());
-    }
-    let mut out = Vec::new();
-    convert::error(&mut out, &text);
-    out
-}
-
-/// Takes the interpreter out of the state for `act`.
-fn with_vm<R>(ctx: &mut Ctx<'_>, act: impl FnOnce(&mut Vm, &mut Ctx<'_>) -> R) -> R {
-    let mut vm = ctx.keys.space().scripting.take_vm();
-    let result = act(&mut vm, ctx);
-    ctx.keys.space().scripting.put_vm_back(vm);
-    result
-}
-
-/// The same for the one in which libraries stay loaded.
-fn with_function_vm<R>(ctx: &mut Ctx<'_>, act: impl FnOnce(&mut Vm, &mut Ctx<'_>) -> R) -> R {
-    let scripting = &mut ctx.keys.space().scripting;
-    let mut vm = scripting.function_vm.take().unwrap_or_else(|| scripting.new_vm());
-    let result = act(&mut vm, ctx);
-    ctx.keys.space().scripting.function_vm = (!vm.is_spoiled()).then_some(vm);
-    result
 }
 
 fn fcall(ctx: &mut Ctx<'_>, args: &[&[u8]], read_only: bool) -> CommandResult {
@@ -243,7 +112,7 @@ fn fcall(ctx: &mut Ctx<'_>, args: &[&[u8]], read_only: bool) -> CommandResult {
     let (library, function) =
         libraries.function(args[1]).ok_or(CommandError::Text("ERR Function not found"))?;
     let (code, sha, flags) = (Arc::clone(&library.code), library.sha, function.flags);
-    let found = function.name.clone();
+
     let count = crate::num::parse_i64(args[2])
         .ok_or(CommandError::Text("ERR Bad number of keys provided"))?;
     if count > args.len() as i64 - 3 {
@@ -255,9 +124,12 @@ fn fcall(ctx: &mut Ctx<'_>, args: &[&[u8]], read_only: bool) -> CommandResult {
             "ERR Can not execute a script with write flag using *_ro command.",
         ));
     }
-    let (_, body) = shebang::of_library(&code).map_err(error)?;
-    let name = text::of(args[1]).into_owned();
-    run(ctx, &name, Code::Function(&sha, body, &found), Some(flags), keys, rest, read_only)
+    // Behind the first line, whose break stays so that lines keep their numbers.
+    let source = &code[memchr::memchr(b'\n', &code).unwrap_or(code.len())..];
+    let code = Code::Function { sha: &sha, source, name: args[1] };
+    let call = Invocation { code, keys, args: rest, resp3: ctx.reply.is_resp3() };
+    execute::run(ctx, &call, Some(flags), read_only);
+    Ok(())
 }
 
 // ---- FUNCTION ------------------------------------------------------------------------------------
@@ -274,7 +146,7 @@ fn function(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     };
     for (name, library) in before.iter().filter(|(name, it)| !is_in(after, name, &it.code)) {
         space.recorder.push(Step::RemoveLibrary { name });
-        space.scripting.function_vm.iter_mut().for_each(|vm| vm.unload(&library.sha));
+        space.scripting.functions.iter_mut().for_each(|it| it.vm.unload(&library.sha));
     }
     for (_, library) in after.iter().filter(|(name, it)| !is_in(&before, name, &it.code)) {
         let mut functions = Vec::new();
@@ -312,7 +184,7 @@ fn run_function_command(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
             }
             let scripting = &mut ctx.keys.space().scripting;
             scripting.libraries = Libraries::default();
-            scripting.vm = None;
+            scripting.functions = None;
             ctx.reply.ok();
         }
         (b"LIST", options) => list_functions(ctx, options)?,
@@ -332,12 +204,13 @@ fn run_function_command(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
 
 /// Adds a library, and gives its name.
 fn load_library(ctx: &mut Ctx<'_>, code: &[u8], replace: bool) -> Result<Vec<u8>, CommandError> {
-    check_length(ctx, code).map_err(|text| error(format!("Error compiling function: {text}")))?;
-    let memory_max = ctx.limits.script_memory_max;
+    let (name, source) = shebang::of_library(code).map_err(error)?;
+    if !replace && ctx.keys.space().scripting.libraries.get(&name).is_some() {
+        return Err(error(format!("Library '{}' already exists", text::quoted(&name))));
+    }
+    let functions = execute::load(ctx, source).map_err(error)?;
     let space = ctx.keys.space();
-    let (name, functions) =
-        space.scripting.register_library(code, replace, memory_max).map_err(error)?;
-    // A loop of a hundred bytes can register megabytes, which nobody has seen before the log.
+    // A short loop can register far more than its own length.
     let memory = |functions: &[Function]| functions.iter().map(Function::memory).sum::<usize>();
     let freed = space.scripting.libraries.get(&name).map_or(0, |it| memory(&it.functions));
     space.growth.add(memory(&functions).saturating_sub(freed))?;
@@ -462,9 +335,8 @@ fn script(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let sub = args[1].to_ascii_uppercase();
     match (&sub[..], &args[2..]) {
         (b"LOAD", [body]) => {
-            let (_, code) = shebang::of_script(body).map_err(error)?;
             let sha = sha1::digest(body);
-            compile(ctx, &sha, code)?;
+            compile(ctx, &sha, body)?;
             ctx.keys.space().scripting.cache.insert(body, true);
             ctx.keys.space().recorder.push(Step::CacheScript { is_loaded: true, body });
             ctx.reply.bulk(sha1::to_hex(&sha).as_bytes());

@@ -1,25 +1,75 @@
-//! Numbers as C's printf writes them.
+//! Numbers as C's `printf` writes them and `strtod` reads them.
 
-use std::fmt::Write;
+use smallvec::SmallVec;
+
+/// The significant digits with which Lua turns a number into a string.
+pub(super) const LUA_DIGITS: usize = 14;
+/// Up to [`EXACT_DIGITS`].
+const POWERS_OF_TEN: [f64; 16] =
+    [1e0, 1e1, 1e2, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9, 1e10, 1e11, 1e12, 1e13, 1e14, 1e15];
+/// A decimal of so many digits comes back unchanged from a double.
+const EXACT_DIGITS: usize = 15;
+
+pub(super) type Digits = SmallVec<u8, 32>;
+
+/// A double as C's cast to a 64-bit integer gives it on x86: what does not fit is the smallest.
+#[inline]
+pub(super) fn truncate(number: f64) -> i64 {
+    const LIMIT: f64 = 9_223_372_036_854_775_808.0;
+    if (-LIMIT..LIMIT).contains(&number) { number as i64 } else { i64::MIN }
+}
+
+/// For `redis.call`: integers as such, other numbers with 17 digits.
+#[inline]
+pub(super) fn as_argument(number: f64) -> Digits {
+    if number as i64 as f64 == number && number.abs() < i64::MAX as f64 / 2.0 {
+        return itoa::Buffer::new().format(number as i64).as_bytes().into();
+    }
+    general(number, 17)
+}
 
 /// `%.{digits}g`: at most so many significant digits, no zeros at the end.
-pub(super) fn general(number: f64, digits: usize) -> String {
+#[inline]
+pub(super) fn general(number: f64, digits: usize) -> Digits {
+    short_decimal(number, digits).unwrap_or_else(|| any_number(number, digits).as_bytes().into())
+}
+
+/// Integers, prices and the like: what is the nearest double to a decimal with up to four places is written as that decimal.
+#[inline]
+fn short_decimal(number: f64, digits: usize) -> Option<Digits> {
+    let (bound, magnitude) = (*POWERS_OF_TEN.get(digits)?, number.abs());
+    let (places, scaled) = (0..=4).find_map(|places| {
+        let scaled = (magnitude * POWERS_OF_TEN[places] + 0.5) as i64;
+        let fits = (scaled as f64) < bound && scaled as f64 / POWERS_OF_TEN[places] == magnitude;
+        fits.then_some((places, scaled))
+    })?;
+    let (mut buffer, mut text) = (itoa::Buffer::new(), Digits::new());
+    let all = buffer.format(scaled).as_bytes();
+    let (whole, fraction) = all.split_at(all.len().saturating_sub(places));
+    if number.is_sign_negative() {
+        text.push(b'-');
+    }
+    text.extend(if whole.is_empty() { b"0" } else { whole });
+    if places > 0 {
+        text.extend(&b".000"[..=places - fraction.len()]);
+        text.extend(fraction);
+    }
+    Some(text)
+}
+
+fn any_number(number: f64, digits: usize) -> String {
     if number.is_nan() {
         return if number.is_sign_negative() { "-nan" } else { "nan" }.to_owned();
     }
     if number.is_infinite() {
         return if number < 0.0 { "-inf" } else { "inf" }.to_owned();
     }
-    let digits = digits.max(1);
     let scientific = format!("{number:.*e}", digits - 1);
     let (mantissa, exponent) = scientific.split_once('e').unwrap_or((&scientific, "0"));
     let exponent: i32 = exponent.parse().unwrap_or(0);
     if exponent < -4 || exponent >= digits as i32 {
-        let mut text = without_zeros(mantissa).to_owned();
         let sign = if exponent < 0 { '-' } else { '+' };
-        // Writing to a String does not fail.
-        let _ = write!(text, "e{sign}{:02}", exponent.abs());
-        return text;
+        return format!("{}e{sign}{:02}", without_zeros(mantissa), exponent.abs());
     }
     let fixed = format!("{number:.*}", (digits as i32 - 1 - exponent) as usize);
     without_zeros(&fixed).to_owned()
@@ -102,12 +152,31 @@ fn decimal(text: &[u8]) -> Option<(f64, usize)> {
             len = start + digits(start);
         }
     }
+    if len == whole && whole <= EXACT_DIGITS {
+        let value = text[..len].iter().fold(0, |value, digit| value * 10 + i64::from(digit - b'0'));
+        return Some((value as f64, len));
+    }
     Some((std::str::from_utf8(&text[..len]).ok()?.parse().ok()?, len))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{general, parse_prefix};
+    use super::{any_number, general, parse_prefix};
+
+    #[test]
+    fn short_decimals_are_written_like_any_number() {
+        let mut rng = crate::random::Rng::new(1, 0, 0);
+        for _ in 0..200_000 {
+            let whole = (rng.next() as i64 >> (rng.next() % 64)) as f64;
+            let number = whole / super::POWERS_OF_TEN[rng.next() as usize % 7];
+            let digits = 1 + rng.next() as usize % 17;
+            assert_eq!(
+                *general(number, digits),
+                *any_number(number, digits).as_bytes(),
+                "{number}"
+            );
+        }
+    }
 
     #[test]
     fn as_printf_does() {
@@ -127,8 +196,8 @@ mod tests {
             (f64::INFINITY, "inf", "inf"),
             (f64::NAN, "nan", "nan"),
         ] {
-            assert_eq!(general(number, 14), fourteen);
-            assert_eq!(general(number, 17), seventeen);
+            assert_eq!(*general(number, 14), *fourteen.as_bytes());
+            assert_eq!(*general(number, 17), *seventeen.as_bytes());
         }
     }
 

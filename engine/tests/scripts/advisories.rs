@@ -1,6 +1,5 @@
 //! Scripts that ended a server, ours or others': those that were found here, and what the security
-//! advisories for the Lua of Redis and Valkey describe. A script in the log runs on every replica, and
-//! again at each start, so one that kills takes its shard away for good.
+//! advisories for the Lua of Redis and Valkey describe.
 //!
 //! Some of these only read or write where they must not, which a sanitizer sees and a test may not.
 
@@ -25,31 +24,6 @@ fn no_result_is_taken_from_beyond_the_stack() {
         let script = format!("{many} return many({more}, ('x'):rep(7990):byte(1, -1))");
         answer(&[(&script, "Integer(1)")]);
     }
-}
-
-/// An overflow within its traceback would take its place, and nobody would free it.
-#[test]
-fn an_error_of_ours_at_the_end_of_the_stack_is_not_lost() {
-    let script = "
-        local function has_room(n) return pcall(function() (function(...) end)(unpack({}, 1, n)) end) end
-        local function fail(...) return (select(2, pcall(cjson.encode_keep_buffer, 'x'))) end
-        local function down(...)
-            if has_room(7900) then return (down(unpack({}, 1, 7000))) end
-            local room = 7900
-            while not has_room(room) do room = room - 1 end
-            local _, text = pcall(function() return (fail(unpack({}, 1, room - ARGV[1]))) end)
-            return text
-        end
-        return down()";
-    let mut engine = Logged::new();
-    let mut text =
-        |left: u32| format!("{:?}", engine.eval(&script.replace("ARGV[1]", &left.to_string())));
-    let texts: Vec<_> = (0..80).step_by(4).map(&mut text).collect();
-    assert!(
-        !texts[0].contains("invalid option") && texts[19].contains("invalid option"),
-        "{texts:?}"
-    );
-    assert!(!texts.iter().any(|text| text.contains("(not enough stack)")), "{texts:?}");
 }
 
 #[test]
@@ -108,35 +82,6 @@ fn tables_of_any_size_are_encoded() {
 }
 
 #[test]
-fn objects_that_were_shown_are_forgotten() {
-    let mut engine = Logged::new();
-    let show = "local t for i = 1, 20000 do t = tostring({}) end return t";
-    let first = engine.text(show);
-    assert_eq!(first, "table: 0x00000004e200");
-    assert_eq!(engine.text(show), first);
-}
-
-#[test]
-fn how_deep_calls_nest_does_not_depend_on_earlier_scripts() {
-    let deep = "local function f(n) if n == 0 then return 0 end return 1 + f(n - 1) end
-        local deepest = 0
-        for n = 16000, 21000, 100 do if pcall(f, n) then deepest = n end end
-        return deepest";
-    let wide = "local function f(n, ...) if n == 0 then return 0 end return 1 + f(n - 1, ...) end
-        local t, deepest = {}, 0
-        for i = 1, 7900 do t[i] = i end
-        for n = 1, 300 do if pcall(f, n, unpack(t)) then deepest = n end end
-        return deepest";
-    let mut engine = Logged::new();
-    let first = (engine.eval(deep), engine.eval(wide));
-    assert_eq!(format!("{first:?}"), "(Integer(19900), Integer(124))");
-    for script in ["return 1", "local t = {} for i = 1, 1e5 do t[i] = {} end", deep, wide] {
-        engine.eval(script);
-        assert_eq!((engine.eval(deep), engine.eval(wide)), first, "after {script}");
-    }
-}
-
-#[test]
 fn what_all_scripts_share_cannot_be_changed() {
     // CVE-2022-24735: code left behind for the next user. CVE-2025-46818: through the metatables of
     // strings, numbers, functions and the like.
@@ -154,6 +99,7 @@ fn what_all_scripts_share_cannot_be_changed() {
         "redis.left = 1",
         "setmetatable(redis, {__index = {left = 1}})",
         "table.insert(string, 'left')",
+        "getmetatable(redis.call).__index = {left = 1}",
     ] {
         engine.eval(script);
         let seen = "local function get(t, k) local ok, v = pcall(function() return t[k] end)
@@ -192,26 +138,46 @@ fn libraries_bear_extreme_arguments() {
 }
 
 #[test]
+fn precompiled_code_is_refused() {
+    answer(&[
+        ("return tostring(loadstring(string.dump(function() end)))", "nil"),
+        (
+            "local code = string.dump(function() end)
+             return tostring(load(function() local piece = code code = nil return piece end))",
+            "nil",
+        ),
+        ("\x1bLuaQ", "Error compiling script"),
+    ]);
+}
+
+#[test]
 fn sources_are_read_to_their_end() {
     let brackets = "='):rep(3000000)";
     answer(&[
         // CVE-2025-46819.
         (
-            &format!("return #loadstring('return [' .. ('{brackets} .. '[x]' .. ('{brackets} .. ']')()"),
+            &format!(
+                "return #loadstring('return [' .. ('{brackets} .. '[x]' .. ('{brackets} .. ']')()"
+            ),
             "Integer(1)",
         ),
-        (&format!("return (select(2, loadstring('return [' .. ('{brackets})))"), "invalid long string"),
-        (&format!("return (select(2, loadstring('--[' .. ('{brackets} .. '[')))"), "unfinished long"),
+        (
+            &format!("return (select(2, loadstring('return [' .. ('{brackets})))"),
+            "invalid long string",
+        ),
+        (
+            &format!("return (select(2, loadstring('--[' .. ('{brackets} .. '[')))"),
+            "unfinished long",
+        ),
         // CVE-2025-49844: the name of the source is still there when an error names it.
         (
-            "local name
-             for i = 1, 2000 do
-               name = 'name' .. i
-               local _, text = loadstring(('local a%d = {} '):rep(20):gsub('%%d', '1') .. ' +', name)
-               if not text:find(name, 1, true) then return text end
-             end
-             return name",
-            "name2000",
+            "local pieces = {'local a ', '+'}
+             local _, text = load(function()
+               collectgarbage() for i = 1, 100 do local other = 'xxxx' .. 100 + i end
+               return table.remove(pieces, 1)
+             end)
+             return text",
+            "(load):1:",
         ),
     ]);
 }

@@ -32,8 +32,9 @@ fn compare_all() {
         redis.run(if resp3 { "HELLO 3" } else { "HELLO 2" });
         for script in &scripts {
             redis.run("FLUSHALL");
-            // A new interpreter: settings of cjson outlast a script there.
+            // A new interpreter: settings of cjson outlast a script.
             redis.run("SCRIPT FLUSH");
+            ours.run("SCRIPT FLUSH");
             ours.run("FLUSHALL");
             for target in [&mut redis as &mut dyn Target, &mut ours] {
                 target.call(&[b"SET", b"k1", b"10"]);

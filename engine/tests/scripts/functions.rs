@@ -187,7 +187,7 @@ fn a_short_library_cannot_register_megabytes() {
 
 #[test]
 fn a_library_holds_little_while_it_is_loaded() {
-    for (kilobytes, expected) in [(1000, "a"), (100_000, "loading may hold")] {
+    for (kilobytes, expected) in [(1000, "a"), (100_000, "too much memory while it loads")] {
         let code = format!(
             "#!lua name=a\nlocal t,s={{}},('x'):rep(1000) for i=1,{kilobytes} do t[i]=s..i end \
              redis.register_function('f', function() return #t end)"
@@ -199,6 +199,12 @@ fn a_library_holds_little_while_it_is_loaded() {
     for making in ["('x'):rep(1e8)", "('x'):rep(1e4):gsub('.', ('y'):rep(1e4))"] {
         let code = format!("#!lua name=a\nlocal s={making}");
         let reply = shown(&Logged::new().call(&[b"FUNCTION", b"LOAD", code.as_bytes()]));
-        assert!(reply.contains("resulting string too large"), "{reply}");
+        assert!(reply.contains("too much memory while it loads"), "{reply}");
     }
+}
+
+#[test]
+fn a_library_that_never_ends_loading_is_refused() {
+    let reply = Logged::new().call(&[b"FUNCTION", b"LOAD", b"#!lua name=a\nwhile true do end"]);
+    assert_eq!(shown(&reply), "-ERR Error registering functions: FUNCTION LOAD timeout");
 }

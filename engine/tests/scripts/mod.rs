@@ -6,55 +6,38 @@
 
 mod advisories;
 mod corpus;
-mod costs;
 mod functions;
 mod limits;
 mod memory;
 mod random;
-mod replicas;
+mod server;
+mod shard;
+mod state;
 mod users;
 
 use crate::common::{Redis, TIME_MS, Target};
-use holdfast_engine::{Engine, EngineConfig, Outcomes, ReadOutcome};
+use holdfast_engine::{Engine, EngineConfig, ReadOutcome, Standalone};
 use holdfast_proto::acl::Caller;
-use holdfast_proto::frame::{
-    AnswerStatus, BatchHeader, RUNS_LONG, ReadOp, RecordHeader, RecordOp, flags,
-};
-use holdfast_proto::ids::WorkerId;
+use holdfast_proto::frame::{ReadOp, RecordHeader, RecordOp, flags};
 use holdfast_proto::resp::encode;
 use holdfast_proto::resp::reply::{Value, parse};
-use holdfast_proto::slot::Slot;
 
-/// An engine that is sent every command through the log.
+/// A primary that is sent every command as a request for its log.
 pub(crate) struct Logged {
-    pub(crate) engine: Engine,
+    pub(crate) shard: Standalone,
     pub(crate) resp3: bool,
     pub(crate) frame_flags: u8,
     /// Name and permissions of the user who sends the commands; `None` may do everything.
     pub(crate) user: Option<(String, String)>,
-    pub(crate) level: u16,
-    seq: u64,
 }
 
 impl Logged {
     pub(crate) fn new() -> Self {
-        Self::of(EngineConfig::default())
-    }
-
-    pub(crate) fn of(config: EngineConfig) -> Self {
-        Self::with(Engine::new(config))
+        Self::with(Engine::new(EngineConfig::default()))
     }
 
     pub(crate) fn with(engine: Engine) -> Self {
-        let seq = engine.lane_next(Slot::default(), WorkerId(1)).unwrap_or(1);
-        Self {
-            engine,
-            resp3: false,
-            frame_flags: 0,
-            user: None,
-            level: holdfast_engine::LEVEL,
-            seq,
-        }
+        Self { shard: Standalone::new(engine, TIME_MS), resp3: false, frame_flags: 0, user: None }
     }
 
     /// The reply's bytes.
@@ -65,39 +48,10 @@ impl Logged {
             let (name, permissions) = (name.as_bytes(), permissions.as_bytes());
             body = Caller { name, permissions }.wrap(&body, args.len()).to_vec();
         }
-        let resp3 = if self.resp3 { flags::RESP3 } else { 0 };
-        let seq = self.engine.lane_next(Slot::default(), WorkerId(1)).unwrap_or(1);
-        self.seq += 1;
-        let mut header = RecordHeader {
-            op: RecordOp::Command,
-            flags: resp3 | self.frame_flags,
-            db: 0,
-            slot: Slot::default(),
-            worker: WorkerId(1),
-            seq,
-            first_unacked: seq,
-            after: None,
-            tag: seq,
-            body_len: body.len() as u32,
-        };
-        let batch = BatchHeader {
-            level: self.level,
-            count: 1,
-            time_ms: TIME_MS + self.seq,
-            seed: self.seq,
-            grow_to: 0,
-        };
-        let mut out = Outcomes::new();
-        self.engine.apply(&batch, 0, &header, &body, &mut out).unwrap();
-        if out.iter().any(|(_, payload)| payload == RUNS_LONG) {
-            // As after a trial.
-            header.flags |= flags::LONG;
-            out.clear();
-            self.engine.apply(&batch, 0, &header, &body, &mut out).unwrap();
-        }
-        let (completion, payload) = out.iter().next().expect("a record is answered");
-        assert_eq!(completion.status, AnswerStatus::Reply);
-        payload.to_vec()
+        let flags = self.frame_flags | if self.resp3 { flags::RESP3 } else { 0 };
+        self.shard.time_ms += 1;
+        let header = RecordHeader { flags, ..self.shard.header(RecordOp::Command) };
+        self.shard.send(header, &body).to_vec()
     }
 
     /// The reply of a read; `None` if the command has to be logged.
@@ -105,8 +59,8 @@ impl Logged {
         let mut body = Vec::new();
         encode::command(&mut body, args.iter().copied());
         let mut out = Vec::new();
-        let now_ms = TIME_MS + self.seq;
-        match self.engine.read(now_ms, 0, self.resp3, ReadOp::Command, &body, &mut out) {
+        let now_ms = self.shard.time_ms;
+        match self.shard.engine.read(now_ms, 0, self.resp3, ReadOp::Command, &body, &mut out) {
             ReadOutcome::Done => Some(parse(&out.into()).expect("one reply")),
             _ => None,
         }
@@ -137,9 +91,18 @@ pub(crate) fn stock() -> Option<(tempfile::TempDir, Redis)> {
     Some((folder, redis))
 }
 
+/// Sends both the commands in turn, and expects equal replies.
+#[track_caller]
+pub(crate) fn assert_alike(redis: &mut Redis, ours: &mut Logged, commands: &[&[&str]]) {
+    for command in commands {
+        let args: Vec<&[u8]> = command.iter().map(|arg| arg.as_bytes()).collect();
+        assert_eq!(shown(&ours.call(&args)), shown(&redis.call(&args)), "{command:?}");
+    }
+}
+
 /// Runs a test on a stack like an executor's: values may nest a thousand deep.
 pub(crate) fn on_large_stack(test: impl FnOnce() + Send + 'static) {
-    let thread = std::thread::Builder::new().stack_size(16 * 1024 * 1024);
+    let thread = std::thread::Builder::new().stack_size(8 * 1024 * 1024);
     if let Err(panic) = thread.spawn(test).unwrap().join() {
         std::panic::resume_unwind(panic);
     }

@@ -123,10 +123,7 @@ fn every_function_withstands_any_arguments() {
 }
 
 fn call_everything() {
-    let mut engine = Logged::of(holdfast_engine::EngineConfig {
-        script_budget: 3_000_000,
-        ..holdfast_engine::EngineConfig::default()
-    });
+    let mut engine = Logged::new();
     for seed in 0..3000 {
         let mut rng = Author(Rng::new(seed));
         let library = rng.pick(&[

@@ -424,6 +424,7 @@ impl Executor {
 
         self.checkpoint.configure(self.settings.save_points(spec.persistence()));
         self.configure_memory(spec.memory_divisor());
+        self.inform_scripts();
         self.notifier.configure(&mut self.engine, &self.settings, self.memory.limit.shards());
     }
 

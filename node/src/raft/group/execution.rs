@@ -207,12 +207,11 @@ impl Group {
             Duration::from_millis(shared.execution.script_time_max_ms.load(Ordering::Relaxed));
         // The proxies have sent its batch to the next primary.
         let is_in_vain = !self.leads && shared.marker.executing().is_some();
-        if let Some((run, since)) = self.executing.script
-            && (!time_max.is_zero() && now >= since + time_max
-                || is_in_vain
-                || exhausts_memory(shared.execution.transient.bytes()))
-        {
+        let Some((run, since)) = self.executing.script else { return };
+        if !time_max.is_zero() && now >= since + time_max || is_in_vain {
             shared.execution.script.time_out(run);
+        } else if exhausts_memory(shared.execution.transient.bytes()) {
+            shared.execution.script.stop_for_memory(run);
         }
     }
 

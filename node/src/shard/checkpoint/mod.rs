@@ -618,6 +618,7 @@ impl Executor {
                 self.checkpoint.last_end = clock::instant();
                 self.checkpoint.last_duration = Some(clock::since(self.checkpoint.begun));
                 self.checkpoint.note_saved();
+                self.inform_scripts();
                 (self.checkpoint.retry_at, self.checkpoint.told_unloadable) = (None, false);
                 self.checkpoint.last_bytes = (self.checkpoint.begun_bytes, file.len_bytes);
                 self.checkpoint.too_slow = 0;

@@ -202,8 +202,7 @@ impl Executor {
     pub(super) fn reconfigure_engine(&mut self) {
         self.engine.set_eviction(self.memory.limit.eviction);
         self.engine.report_scripts_to(Arc::clone(&self.shared.execution.script));
-        self.engine
-            .serve_in(Some(Arc::new(crate::shard::primary::server::Node(Arc::clone(&self.node)))));
+        self.inform_scripts();
         self.bound_buffers();
     }
 

@@ -112,7 +112,6 @@ impl Executor {
         self.renew_code_room();
         self.bound_buffers();
         self.engine.shed_replies();
-        self.engine.drop_idle_code();
         self.notifier.end_period();
         if !self.shared.role.is_serving() {
             return;

@@ -1,17 +1,40 @@
 //! What a primary's scripts and transactions are told about its node.
 
 use crate::link::subscribers::Subscribers;
+use crate::shard::Executor;
 use crate::shared::NodeShared;
-use holdfast_engine::Server;
+use crate::shared::replica::ShardShared;
+use holdfast_engine::{Server, Status};
+use holdfast_proto::command::Edition;
 use holdfast_proto::glob::Allowance;
 use smallvec::SmallVec;
 use std::sync::Arc;
 
-pub(in crate::shard) struct Node(pub(in crate::shard) Arc<NodeShared>);
+struct Node {
+    node: Arc<NodeShared>,
+    shard: Arc<ShardShared>,
+    edition: Edition,
+    status: Status,
+}
+
+impl Executor {
+    /// For a new engine, and whenever the settings change or a checkpoint is saved.
+    pub(in crate::shard) fn inform_scripts(&mut self) {
+        let status = Status {
+            last_save_unix_s: self.checkpoint.last_unix_s(),
+            replicas_online: 0,
+            maxmemory: self.memory.limit.max_bytes(),
+            maxmemory_policy: self.settings.maxmemory_policy.name(),
+        };
+        let (node, shard) = (Arc::clone(&self.node), Arc::clone(&self.shared));
+        let edition = self.settings.compatibility;
+        self.engine.serve_in(Some(Arc::new(Node { node, shard, edition, status })));
+    }
+}
 
 impl Node {
     fn subscribers(&self) -> &Subscribers {
-        &self.0.links.subscribers
+        &self.node.links.subscribers
     }
 }
 
@@ -27,5 +50,14 @@ impl Server for Node {
 
     fn pubsub(&self, args: &[&[u8]], out: &mut Vec<u8>) {
         crate::shard::notifier::pubsub(self.subscribers(), args, out);
+    }
+
+    fn edition(&self) -> Edition {
+        self.edition
+    }
+
+    fn status(&self) -> Status {
+        let replicas_online = self.shard.peers.followers().iter().filter(|it| it.online).count();
+        Status { replicas_online, ..self.status }
     }
 }
