@@ -2,7 +2,8 @@
 
 use crate::keyspace::{Clock, Keyspace};
 use crate::server::Status;
-use holdfast_proto::command::{CommandSpec, Edition, Group};
+use holdfast_proto::command::{self, CommandSpec, Edition, Group};
+use holdfast_proto::glob::Search;
 use holdfast_proto::resp::encode;
 use holdfast_proto::slot::Slot;
 use std::fmt::{Display, Write};
@@ -53,6 +54,9 @@ fn answer_keyless(
         ("memory|purge" | "readonly" | "readwrite", _) => encode::ok(out),
         ("cluster|keyslot", [_, _, key]) => encode::integer(out, Slot::of_key(key).index() as i64),
         (name, _) if name.starts_with("pubsub|") => server?.pubsub(&args[1..], out),
+        (name, _) if name == "command" || name.starts_with("command|") => {
+            command::reply(args, server?.edition(), resp3, &Search::of_names(), out);
+        }
         (name, _) if name.starts_with("cluster|") => {
             encode::error(out, "ERR This instance has cluster support disabled");
         }

@@ -1,18 +1,20 @@
 //! The table of every Redis 7.2 command, as data that proxy, engine and documents share.
 //!
 //! [`lookup`] and [`lookup_sub`] find a command; [`CommandSpec`] says what it is; [`keys`] says where
-//! its keys are; [`describe`] writes the replies of `COMMAND`. The data are in `proto/commands`, a
+//! its keys are; [`reply`] writes the replies of `COMMAND`. The data are in `proto/commands`, a
 //! file for each group (CONTRIBUTING.md says how to add one).
 
 pub mod describe;
 pub mod docs;
 mod edition;
 mod keys;
+mod reply;
 mod spec;
 mod table;
 
 pub use edition::{Edition, Editions};
 pub use keys::{KeyError, KeyPosition, KeyPositions, SortBy, keys, sort_options};
+pub use reply::reply;
 pub use spec::{
     AclCategories, Begin, CommandFlags, CommandSpec, Find, Group, KeyFlags, KeySpec, Plan, cat,
     flag, key,
