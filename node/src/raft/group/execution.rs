@@ -4,10 +4,10 @@
 //! The executor is told the entry's index beforehand. So nothing else may be proposed while it has a batch, and
 //! requests of the sentinels that would do so wait.
 
+use super::disk_space::is_long;
 use super::{Group, Shell};
 use crate::hosting;
 use crate::link::Ticket;
-use crate::raft::disk_space::is_long;
 use crate::shared::messages::{HostEvent, OrderAsker, RepairMessage, Requests, ToExecutor};
 use crate::shared::records::{InternalRecord, Reservations, answer_chunk, without_commands};
 use crate::sync::lock::lock;
@@ -207,12 +207,11 @@ impl Group {
             Duration::from_millis(shared.execution.script_time_max_ms.load(Ordering::Relaxed));
         // The proxies have sent its batch to the next primary.
         let is_in_vain = !self.leads && shared.marker.executing().is_some();
-        if let Some((run, since)) = self.executing.script
-            && (!time_max.is_zero() && now >= since + time_max
-                || is_in_vain
-                || exhausts_memory(shared.execution.transient.bytes()))
-        {
+        let Some((run, since)) = self.executing.script else { return };
+        if !time_max.is_zero() && now >= since + time_max || is_in_vain {
             shared.execution.script.time_out(run);
+        } else if exhausts_memory(shared.execution.transient.bytes()) {
+            shared.execution.script.stop_for_memory(run);
         }
     }
 

@@ -420,7 +420,7 @@ impl Executor {
         let used_memory = self.shared.data.used_bytes();
         let len_bytes = self.node.checkpoints.len_bytes(&job.folder, job.last_index);
         job.last_bytes = (used_memory, len_bytes.unwrap_or(used_memory));
-        self.memory.defrag.note_packed(&self.engine);
+        self.memory.note_loaded(&self.engine);
     }
 
     pub(super) fn scrub(&self) {
@@ -618,6 +618,7 @@ impl Executor {
                 self.checkpoint.last_end = clock::instant();
                 self.checkpoint.last_duration = Some(clock::since(self.checkpoint.begun));
                 self.checkpoint.note_saved();
+                self.inform_scripts();
                 (self.checkpoint.retry_at, self.checkpoint.told_unloadable) = (None, false);
                 self.checkpoint.last_bytes = (self.checkpoint.begun_bytes, file.len_bytes);
                 self.checkpoint.too_slow = 0;
