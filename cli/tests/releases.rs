@@ -178,7 +178,7 @@ async fn a_backup_of_ea595525_needs_no_bridge_and_its_archive_asks_for_it() {
     let ended = restore(&["20270108T142317Z-3"]).output().unwrap();
     assert!(ended.status.success(), "{ended:?}");
     let data = expected["data"].as_array().unwrap().iter();
-    let of_era = |read: &&Value| read[0].to_string().contains(":first");
+    let of_era = |read: &&Value| read[0][0] == "SELECT" || read[0].to_string().contains("first");
     assert_same_replies(&mut connection, &data.filter(of_era).cloned().collect()).await;
 }
 
