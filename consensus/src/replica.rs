@@ -12,7 +12,7 @@ mod messages;
 mod orders;
 
 use holdfast_proto::rng::Rng;
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;

@@ -462,11 +462,11 @@ mod tests {
         }
         let data_dir = tempfile::tempdir().unwrap();
         start(None).unwrap();
-        let tears = strike(b"x", || true);
+        let strikes = std::panic::catch_unwind(|| strike(b"x", || true)).is_err();
         std::fs::write(data_dir.path().join(FILE), "full").unwrap();
         start(Some(data_dir.path())).unwrap();
         let is_for_tests = cfg!(any(debug_assertions, feature = "fault-injection"));
-        assert_eq!([tears, is_full(), memory_limit().is_some()], [is_for_tests; 3]);
+        assert_eq!([strikes, is_full(), memory_limit().is_some()], [is_for_tests; 3]);
     }
 
     #[test]
