@@ -454,7 +454,7 @@ impl Waiters {
     }
 
     /// The first waiters that have to be woken by `now_ms`. Few of them run their commands again: that may take long,
-    /// and nothing that a shard proposes itself can be put off, nor overtaken by the news that a client has left.
+    /// and nothing that a shard proposes itself can be deferred, nor overtaken by the news that a client has left.
     /// Those that are left over stay so unless their worker `has_room`, or they are suspended and will get no reply.
     pub(crate) fn due(
         &self,

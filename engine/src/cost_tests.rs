@@ -320,21 +320,6 @@ fn a_value_is_packed_again_though_the_limits_were_lowered() {
 }
 
 #[test]
-fn many_copies_of_a_table_that_has_shrunk_take_no_more_than_they_count() {
-    let mut client = with_packed_values();
-    let long = "x".repeat(100);
-    ["SADD", "SREM"].iter().for_each(|verb| drop(client.run(&format!("{verb} s {long}"))));
-    let (before, copies) = (client.shard.engine.memory_used(), 3000);
-    let commands: Vec<_> = (0..copies).map(|at| format!("COPY s {{s}}{at}")).collect();
-    client.exec(&[], &commands.iter().map(String::as_str).collect::<Vec<_>>());
-    let each = (client.shard.engine.memory_used() - before) / copies;
-    assert!(each < 128 * crate::growth::ELEMENT, "{each}");
-    // One by itself is as in Redis.
-    client.run("COPY s t");
-    assert!(!is_packed(&mut client, "t"));
-}
-
-#[test]
 fn a_record_unpacks_only_so_many_operands() {
     let mut client = with_packed_values();
     (0..600).for_each(|at| drop(client.run(&format!("COPY s {at}"))));

@@ -132,7 +132,7 @@ fn copy_if_it_fits(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<Value, CommandError>
     const SEEN: &str = "it was just seen";
     let bytes = ctx.keys.peek_live(key).expect(SEEN).value().memory();
     ctx.keys.space().growth.add(bytes)?;
-    Ok(ctx.keys.copy_of(key, ctx.limits).expect(SEEN))
+    Ok(ctx.keys.peek_live(key).expect(SEEN).value().to_value())
 }
 
 fn move_key(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {

@@ -362,7 +362,7 @@ impl Engine {
         }
         let args = self.space.scripting.prepare(&args);
         let Some(command) = self.find_command(args, &mut reply) else {
-            // It may be for the node: every replica's is to see a request for a checkpoint.
+            // It may be a request for a checkpoint, which the node of every replica is to see.
             return (Logged::AsItCame, None);
         };
         if let Some(text) = self.refusal(place, args) {

@@ -95,7 +95,7 @@ impl Engine {
         waited
     }
 
-    /// Together with some whose time has come too, as far as that is quick: nobody can put this record off.
+    /// Together with some whose time has come too, as far as that is quick: nobody can defer this record.
     fn look_again_with_others(&mut self, order: u64, name: WaiterName) {
         const BYTES_MAX: usize = 4 << 20;
         /// What it is worth to look how long a node is.

@@ -7,7 +7,7 @@
 use super::{Keys, Keyspace};
 use crate::config::EngineLimits;
 use crate::entry::Entry;
-use crate::value::{PACKED_LOOKUPS_MAX, PACKED_MAX, Packing, Value, ValueRef};
+use crate::value::{PACKED_LOOKUPS_MAX, PACKED_MAX, Packing, ValueRef};
 use holdfast_proto::slot::Slot;
 use std::collections::BTreeMap;
 
@@ -33,8 +33,6 @@ pub(crate) struct Lookups {
     /// How many were, and how many of those still are.
     unpackings: usize,
     held: usize,
-    /// Elements of small tables that were copied.
-    copied: usize,
     /// The present command has so many arguments that a value which it adds to is a table from the start.
     pub(super) is_wide: bool,
 }
@@ -101,20 +99,6 @@ impl Keys<'_> {
         self.expect_lookups(key, if is_eager { PACKED_MAX } else { count.min(PACKED_LOOKUPS_MAX) });
     }
 
-    /// A copy of the key's value. What could be packed counts as if it were, so only a record's first copies of it stay tables.
-    pub(crate) fn copy_of(&mut self, key: &[u8], limits: &EngineLimits) -> Option<Value> {
-        let has_copied_many = self.space.lookups.copied > FREE;
-        let entry = self.peek_live(key)?;
-        let value = entry.value();
-        let len = len_if_small(entry, limits).filter(|_| value.packing() == Packing::Table);
-        if len.is_some() && has_copied_many {
-            return Some(value.defragmented(limits));
-        }
-        let copy = value.to_value();
-        self.space.lookups.copied += len.unwrap_or(0);
-        Some(copy)
-    }
-
     #[cold]
     fn note_lookups(&mut self, key: &[u8], count: usize) {
         self.space.lookups.is_wide = count > FREE;
@@ -152,7 +136,6 @@ impl Keyspace {
     /// A record or read has ended. Tables take six times the memory: a client that may only read could fill the shard with them.
     #[inline]
     pub(crate) fn end_lookups(&mut self, limits: &EngineLimits) {
-        self.lookups.copied = 0;
         if std::mem::take(&mut self.lookups.count) > FREE {
             self.pack_all(limits);
             self.lookups = Lookups::default();

@@ -103,10 +103,6 @@ impl Keyspace {
 
     /// Whether the key for which [`Self::watch`] gave this is surely unchanged.
     pub(crate) fn holds(&self, Watch { index, version }: Watch) -> bool {
-        // The release ea595525 names one counter for a key that is watched before its shard has applied any entry.
-        if let Some(only) = self.versions.get(index as usize) {
-            return *only == version;
-        }
         let counters = Counters(index);
         shortened(self.versions[counters.first()]) == version as u32
             || shortened(self.versions[counters.second()]) == (version >> 32) as u32

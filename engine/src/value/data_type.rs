@@ -82,12 +82,7 @@ pub(crate) trait DataType {
     /// Makes a packed value a table, however small it is.
     fn unpack(&mut self) {}
 
-    /// A copy in the smallest encoding that its content and the limits allow.
-    fn defragmented(&self, _limits: &EngineLimits) -> Value {
-        self.to_value()
-    }
-
-    /// The same in place.
+    /// Gives it the smallest encoding that its content and the limits allow.
     fn defragment(&mut self, _limits: &EngineLimits) {}
 
     /// The type byte under which it is written.

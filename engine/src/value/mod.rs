@@ -141,8 +141,6 @@ forward! {
     fn audit_weight() -> (usize, bool);
     fn packing() -> Packing;
     fn longest_element() -> usize;
-    fn defragmented(limits: &EngineLimits) -> Value;
-
     fn rdb_kind() -> u8;
     fn rdb_kind_hides_packing() -> bool;
     fn encode(strings: &mut StringWriter, out: &mut Vec<u8>);

@@ -86,10 +86,6 @@ impl DataType for Hash {
         }
     }
 
-    fn defragmented(&self, limits: &EngineLimits) -> Value {
-        Value::Hash(self.made_anew(limits))
-    }
-
     fn defragment(&mut self, limits: &EngineLimits) {
         *self = self.made_anew(limits);
     }

@@ -69,10 +69,6 @@ impl DataType for Set {
         }
     }
 
-    fn defragmented(&self, limits: &EngineLimits) -> Value {
-        Value::Set(self.made_anew(limits))
-    }
-
     fn defragment(&mut self, limits: &EngineLimits) {
         *self = self.made_anew(limits);
     }

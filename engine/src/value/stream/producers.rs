@@ -11,8 +11,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// About what a producer and an entry take beyond their names, and the tree of producers. Scripts see these figures, so they
-/// cannot go by capacities.
+/// About what a producer and an entry take beyond their names, and the tree of producers.
 const PRODUCER_BYTES: usize = 144;
 const ENTRY_BYTES: usize = 128;
 const ROOT_BYTES: usize = 240;

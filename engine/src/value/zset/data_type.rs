@@ -69,10 +69,6 @@ impl DataType for ZSet {
         }
     }
 
-    fn defragmented(&self, limits: &EngineLimits) -> Value {
-        Value::ZSet(self.made_anew(limits))
-    }
-
     fn defragment(&mut self, limits: &EngineLimits) {
         *self = self.made_anew(limits);
     }
