@@ -1,6 +1,6 @@
 //! What an engine is made with.
 
-use crate::value::PACKED_MAX;
+use crate::types::PACKED_MAX;
 use holdfast_proto::parameters::ClusterSettings;
 
 /// Settings of an engine. All replicas of a shard must have the same: they decide results.
@@ -12,7 +12,7 @@ pub struct EngineConfig {
     pub hash_seed: u64,
     /// When the packed encodings give way to the big ones, and what scripts may hold, until a record or a checkpoint says otherwise.
     pub limits: EngineLimits,
-    /// The highest behaviour level of a checkpoint that is loaded. The simulation plays builds that know another.
+    /// The highest format version of a checkpoint or entry that is taken. The simulation plays builds that know another.
     pub level_max: u16,
 }
 

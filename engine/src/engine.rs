@@ -1,31 +1,20 @@
-//! The engine: applies records of the log and answers reads.
+//! The state of a replica, and what its node asks about it between batches.
 
-mod admission;
-mod apply;
-mod execute;
-mod own_records;
-mod reads;
-mod repair;
-mod transaction;
-mod waiters;
-
-pub use execute::{Allowance, Execution};
-pub(crate) use transaction::ExecBody;
-
-use crate::audit::digest_entry;
+use crate::apply::audit::digest_entry;
+use crate::apply::digest::Digest;
+use crate::apply::repair::Stale;
+use crate::commands::random::Rng;
 use crate::config::EngineConfig;
-use crate::digest::Digest;
-use crate::effect::Watched;
-use crate::evict::{self, EvictionConfig, Victim};
-use crate::expire::ExpiryCycle;
-use crate::hash;
-use crate::holding::{Holding, ReplyBounds};
-use crate::keyspace::{DueFields, Keyspace};
-use crate::lane::{Kept, Lanes};
 use crate::migration::Migration;
-use crate::outcome::Outcomes;
-use crate::random::Rng;
 use crate::script::BusyScript;
+use crate::session::lane::{Kept, Lanes};
+use crate::session::notifications::Watched;
+use crate::session::outcome::Outcomes;
+use crate::session::reply_bounds::{Holding, ReplyBounds};
+use crate::store::evict::{self, EvictionConfig, Victim};
+use crate::store::expire::ExpiryCycle;
+use crate::store::hash;
+use crate::store::{DueFields, Keyspace};
 use holdfast_proto::frame::flags;
 use holdfast_proto::frame::push::NestedCalls;
 use holdfast_proto::ids::WorkerId;
@@ -42,29 +31,14 @@ pub struct Engine {
     pub(crate) migration: Migration,
     /// Cluster time of the last applied batch, milliseconds since the Unix epoch.
     pub(crate) time_ms: u64,
-    commands: u64,
+    pub(crate) commands: u64,
     /// Random numbers of reads; not replicated.
-    read_rng: Rng,
+    pub(crate) read_rng: Rng,
     /// Where the search for due keys goes on; not replicated.
     expiry_cycle: ExpiryCycle,
     /// Where commands are evaluated on values of several shards; empty between them.
     pub(crate) scratch: Option<Box<Self>>,
-    stale: Option<repair::Stale>,
-}
-
-/// How a read ended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ReadOutcome {
-    /// The reply was appended.
-    Done,
-    /// The reply was appended, but tells of batches that are not committed. It must not leave before they are.
-    Dirty,
-    /// The read saw a key that is due by `now_ms` but not by the applied time. A replica whose
-    /// cluster time is behind could still show it later, so the caller gets a cluster time of at
-    /// least `now_ms` applied (a Tick record) and reads again. Nothing was appended.
-    Expired,
-    /// The command may write; it has to go through the log. Nothing was appended.
-    NotReadOnly,
+    pub(crate) stale: Option<Stale>,
 }
 
 /// Counters of this replica since it started.
@@ -94,23 +68,6 @@ pub struct Stats {
 /// Slots of flushed databases that are freed at a time: a thousandth of the keys.
 const GARBAGE_SLOTS: usize = 16;
 
-pub(crate) const NO_REPLICAS: &str = "NOREPLICAS Not enough good replicas to write.";
-
-/// Where a command stands: what decides its time, its random numbers and its protocol.
-#[derive(Clone, Copy)]
-struct Place {
-    db: u16,
-    resp3: bool,
-    in_exec: bool,
-    /// The primary had no room left for commands that need memory.
-    out_of_memory: bool,
-    /// The primary had too few replicas for commands that write.
-    no_replicas: bool,
-    seed: u64,
-    index: u32,
-    position: u32,
-}
-
 impl Engine {
     pub fn new(cfg: EngineConfig) -> Self {
         let space = Keyspace::new(cfg.databases, cfg.hash_seed);
@@ -135,7 +92,7 @@ impl Engine {
     }
 
     #[inline]
-    fn end_record(&mut self, out: &mut Outcomes) {
+    pub(crate) fn end_record(&mut self, out: &mut Outcomes) {
         self.space.end_lookups(&self.cfg.limits);
         if !self.space.effects.list.is_empty() {
             self.space.effects.move_to(&mut out.effects);
@@ -144,7 +101,7 @@ impl Engine {
 
     /// What is cached of a reply whose command has freed so many bytes.
     #[inline]
-    fn to_keep(&self, reply: &[u8], freed: usize) -> Kept {
+    pub(crate) fn to_keep(&self, reply: &[u8], freed: usize) -> Kept {
         self.lanes.to_keep(reply, self.holding.bounds.kept_with(reply.len(), freed))
     }
 
@@ -193,12 +150,12 @@ impl Engine {
         self.space.effects.bound(bounds.effects);
     }
 
-    /// Now and then: gives up kept replies that its node has no room for any more. Their proxy may be gone.
+    /// Now and then: gives up cached replies that its node has no room for any more. Their proxy may be gone.
     pub fn shed_replies(&mut self) {
         self.lanes.shed(self.holding.bounds.kept_borne, self.holding.bounds.kept_taken / 2);
     }
 
-    /// The behaviour level of the last applied batch.
+    /// The format version of the last applied batch.
     pub fn level(&self) -> u16 {
         self.space.level
     }
@@ -376,7 +333,7 @@ impl Engine {
     pub fn keys_in_slot(&self, db: u16, slot: u16, limit: usize) -> Vec<&[u8]> {
         let keys = self.space.dbs.get(usize::from(db)).and_then(|db| db.slot(usize::from(slot)));
         keys.map_or_default(|keys| {
-            keys.entries.iter().take(limit).map(crate::table::Keyed::key).collect()
+            keys.entries.iter().take(limit).map(crate::store::table::Keyed::key).collect()
         })
     }
 
@@ -465,7 +422,3 @@ impl Engine {
         self.migration.digest(digest);
     }
 }
-
-#[cfg(test)]
-#[path = "engine_tests.rs"]
-pub(crate) mod tests;

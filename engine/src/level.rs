@@ -1,19 +1,19 @@
-//! Behaviour levels: why replicas of different builds stay equal.
+//! Format versions, in code `level`: why replicas of different builds stay equal.
 //!
-//! Every replica applies every log entry, some of them long after it was written and with another build. So an
-//! entry says under which level it is to be applied, and a build applies it as that level did. The cluster's
-//! level rises when all of its nodes know the next one; until then nobody behaves in the new way.
+//! A follower may apply an entry long after it was written, and with another build. So an entry names its version, and a
+//! build applies it as the builds of that version did. The cluster's version rises when all of its nodes know the next one.
 //!
-//! Whatever changes what a logged command does to the data, or the errors with which it leaves them alone, needs a level that no release knows:
+//! A new version is needed by whatever changes what a logged command does to the data. That includes the errors of a plain
+//! write, which is logged even if it fails; only `OOM` is the primary's own affair.
 //!
-//! 1. Raise [`LEVEL`] by one, and say here what is different.
+//! 1. Raise [`LEVEL`] by one, and say there what is different.
 //! 2. Branch where it happens, on the level of the keyspace. A new command needs no branch, only a `level` in the
 //!    table of commands.
-//! 3. Record the new level (`engine/tests/levels`): from then on a test replays it with every build.
+//! 3. Record the new version (`engine/tests/levels`): from then on a test replays it with every build.
 
 pub use holdfast_proto::level::{EXECUTE_FIRST, LEVEL_MIN};
 
-/// The highest level that this build knows.
+/// The highest format version that this build knows.
 ///
 /// 35: [`EXECUTE_FIRST`], the oldest of which entries are applied.
 pub const LEVEL: u16 = 35;

@@ -1,73 +1,68 @@
 //! The data model and every data command: one [`Engine`] is the state of one shard replica.
 //!
-//! It is a pure, deterministic, single-threaded state machine. There is no clock, no source of
-//! randomness, no I/O and no thread in this crate (apart from a primary's scripts, which others can stop through
-//! [`BusyScript`]): cluster time and seeds come with each batch of
-//! the log. Two engines that applied the same log are equal in everything a client can see,
-//! whatever the layout of their hash tables and encodings ([`Engine::digest`] compares them).
+//! A primary *executes* requests and makes log entries of what happened; a follower *applies* those entries. Two engines
+//! with the same log are equal in everything a client can see, whatever the layout of their tables and encodings
+//! ([`Engine::digest`] compares them). The engine has no I/O and no thread: cluster time and seeds come with each batch.
+//! Scripts and limits are the primary's own affair, and applying reaches neither.
 //!
-//! In reading order: [`Engine`] (`engine.rs`) applies records and answers reads; `lane` keeps the
-//! exactly-once records; `blocking` holds commands that wait for keys; `keyspace` is the data,
-//! stored as `entry` allocations in `table`s; `value` has the types; `command` has one file per
-//! command family and the dispatch table; `level` says how any of it may be changed. `rdb` is Redis's file format, `checkpoint` writes and loads
-//! the whole state in it; [`replay`] goes through a log outside of a replica.
+//! In reading order:
+//!
+//! | Module | What it is |
+//! | --- | --- |
+//! | `engine`, `config` | The state, what the node asks about it, and what it is made with |
+//! | `execute` | The primary's side: admission, commands, transactions, waiters, reads |
+//! | `effects`, `level` | The log's format, and how it may change |
+//! | `apply` | The follower's side; repair, audits, and [`replay`] outside of a replica |
+//! | `session` | Lanes, blocked commands, replies and notifications |
+//! | `commands` | One module for each family of commands, and the table that dispatches to them |
+//! | `script`, `server` | Lua, and what it may ask of the process |
+//! | [`types`] | One module for each data type, behind one trait |
+//! | `store` | Databases, slots and keys; expiry and eviction |
+//! | `memory` | What allocations cost, and a primary's limits |
+//! | [`rdb`], `checkpoint` | Redis's file format, and the whole state in it |
+//! | `migration` | Moves of slots between shards |
+//! | `standalone` | A primary without a cluster, for tools and tests |
 
-mod abbreviation;
-mod audit;
-mod blocking;
+mod apply;
 mod checkpoint;
-mod command;
+mod commands;
 mod config;
-mod digest;
-mod effect;
+mod effects;
 mod engine;
-mod entry;
-mod error;
-mod evict;
-mod expire;
-mod geo;
-mod growth;
-mod hash;
-mod holding;
-mod hyperloglog;
-mod keyspace;
-mod lane;
+mod execute;
 mod level;
-mod lookahead;
 mod memory;
 mod migration;
-mod num;
-mod outcome;
-mod random;
 pub mod rdb;
-mod record_kinds;
-pub mod replay;
-mod replication;
-mod reply;
-mod scratch;
 mod script;
 mod server;
-mod snapshot_read;
+mod session;
 mod standalone;
-mod table;
-pub mod value;
+mod store;
+pub mod types;
 
-pub use audit::AuditPosition;
+#[cfg(test)]
+mod testing;
+
+pub use apply::audit::AuditPosition;
+pub use apply::replay;
 pub use checkpoint::{CheckpointOutlet, CheckpointStep, CheckpointSummary, LoadError, TrialLoad};
 pub use config::{EngineConfig, EngineLimits};
-pub use effect::{Effect, Watched};
-pub use engine::{Allowance, Engine, Execution, ReadOutcome, Stats};
-pub use evict::{EvictionConfig, Victim};
-pub use expire::NAMES_BYTES_MAX;
-pub use growth::NO_GROWTH;
+pub use engine::{Engine, Stats};
+pub use execute::{
+    Allowance, Execution, ReadOutcome, may_run_script, reads_by_script, visit_loaded_code,
+};
 pub use holdfast_proto::parameters::EvictPolicy;
-pub use holding::ReplyBounds;
-pub use keyspace::DueFields;
 pub use level::{EXECUTE_FIRST, LEVEL, LEVEL_MIN, UnsupportedLevel};
-pub use lookahead::{Coming, Lookahead, Records};
+pub use memory::growth::NO_GROWTH;
 pub use migration::{Gate, MoveError};
-pub use outcome::{Completion, Outcomes};
-pub use record_kinds::{may_run_script, reads_by_script, visit_loaded_code};
 pub use script::{BusyScript, Kill};
 pub use server::{Server, Status};
+pub use session::notifications::{Effect, Watched};
+pub use session::outcome::{Completion, Outcomes};
+pub use session::reply_bounds::ReplyBounds;
 pub use standalone::Standalone;
+pub use store::DueFields;
+pub use store::evict::{EvictionConfig, Victim};
+pub use store::expire::NAMES_BYTES_MAX;
+pub use store::lookahead::{Coming, Lookahead, Records};

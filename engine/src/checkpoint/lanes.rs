@@ -1,7 +1,7 @@
 //! The lanes of a checkpoint under way: those of a slot are written before they first change.
 
 use super::sections;
-use crate::lane::Lane;
+use crate::session::lane::Lane;
 use holdfast_proto::slot::{SLOT_COUNT, Slot};
 
 /// Which slots' lanes are written, and what is not yet handed out.

@@ -3,14 +3,14 @@
 use super::sections::{self, Head, Section, Totals};
 use crate::config::EngineConfig;
 use crate::engine::Engine;
-use crate::entry::{Deadline, Entry};
-use crate::hash;
 use crate::level::LEVEL_MIN;
 use crate::migration::Migration;
 use crate::rdb::decode::{Decoder, Source, Stream};
 use crate::rdb::value::Stored;
 use crate::rdb::{self, kind, opcode};
-use crate::value::room::{Growable, with_room};
+use crate::store::entry::{Deadline, Entry};
+use crate::store::hash;
+use crate::types::room::{Growable, with_room};
 use holdfast_proto::slot::Slot;
 use std::borrow::Cow;
 use std::io::Read;

@@ -4,14 +4,14 @@
 //! Numbers are RDB lengths, strings RDB strings, unless said otherwise. `docs/formats.md` lists them.
 
 use super::load::LoadError;
-use crate::blocking::{BlockKind, BlockRequest, Waiter, WaiterName};
 use crate::config::EngineLimits;
 use crate::engine::Engine;
-use crate::lane::{BlockedCommand, Kept, LOST, Lane, Payload, Replies, SHORT_REPLY};
 use crate::rdb::decode::{Decoder, Slice};
 use crate::rdb::encode::{self, length, plain_string};
 use crate::rdb::{self, opcode};
 use crate::script::{Flags, Function, Libraries};
+use crate::session::blocking::{BlockKind, BlockRequest, Waiter, WaiterName};
+use crate::session::lane::{BlockedCommand, Kept, LOST, Lane, Payload, Replies, SHORT_REPLY};
 use holdfast_proto::ids::WorkerId;
 use holdfast_proto::slot::Slot;
 use std::ops::RangeInclusive;
@@ -20,7 +20,7 @@ use std::ops::RangeInclusive;
 const SECTIONS_VERSION: u64 = 1;
 
 /// First section of a checkpoint: version, cluster time, hash seed, number of databases, how far the clock is
-/// ahead of that time, the behaviour level, the limits of encodings, and the bytes of all writes.
+/// ahead of that time, the format version, the limits of encodings, and the bytes of all writes.
 pub(crate) const HEAD: &[u8] = b"holdfast-checkpoint";
 /// Counters of WATCH that are not zero: count, then per counter its index and value.
 pub(super) const WATCH: &[u8] = b"holdfast-watch";

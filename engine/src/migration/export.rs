@@ -4,10 +4,10 @@
 use super::stream::Writer;
 use super::{Frozen, Move, MoveError, Selection};
 use crate::engine::Engine;
-use crate::entry::Entry;
-use crate::hash;
-use crate::keyspace::{Db, Keyspace};
-use crate::table::Keyed;
+use crate::store::entry::Entry;
+use crate::store::hash;
+use crate::store::table::Keyed;
+use crate::store::{Db, Keyspace};
 use bytes::Bytes;
 use holdfast_proto::slot::Slot;
 use holdfast_proto::v1;

@@ -7,9 +7,9 @@ use super::{Move, MoveError};
 use crate::checkpoint::LoadError;
 use crate::config::EngineConfig;
 use crate::engine::Engine;
-use crate::entry::Deadline;
-use crate::outcome::Outcomes;
 use crate::script::{Function, Libraries};
+use crate::session::outcome::Outcomes;
+use crate::store::entry::Deadline;
 use holdfast_proto::ids::WorkerId;
 use holdfast_proto::v1;
 
@@ -70,7 +70,7 @@ impl Import {
     }
 
     #[cfg(test)]
-    pub(super) fn values(&self) -> impl Iterator<Item = &crate::entry::Entry> {
+    pub(super) fn values(&self) -> impl Iterator<Item = &crate::store::entry::Entry> {
         self.keys.iter().map(|(_, entry)| entry)
     }
 }

@@ -15,12 +15,14 @@ mod stream;
 #[cfg(test)]
 mod tests;
 mod weigh;
+#[cfg(test)]
+mod weigh_tests;
 
 pub(crate) use export::{Change, Export};
 pub use gate::Gate;
 
-use crate::blocking::Waiter;
-use crate::keyspace::{Db, Keyspace};
+use crate::session::blocking::Waiter;
+use crate::store::{Db, Keyspace};
 use holdfast_proto::migration::{SlotSet, slots};
 use holdfast_proto::placement::Placement;
 use holdfast_proto::slot::Slot;

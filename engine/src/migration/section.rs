@@ -4,10 +4,10 @@
 use super::import::Import;
 use super::staged::StagedKeys;
 use super::{Frozen, Migration, Move};
+use crate::apply::digest::Digest;
 use crate::checkpoint::LoadError;
 use crate::checkpoint::sections::{Section, write_waiter};
 use crate::config::EngineConfig;
-use crate::digest::Digest;
 use crate::rdb::decode::Source;
 use crate::rdb::encode::{length, plain_string};
 use holdfast_proto::migration::SlotSet;

@@ -3,9 +3,9 @@
 use super::stream::{self, Item, Writer};
 use crate::checkpoint::LoadError;
 use crate::config::EngineConfig;
-use crate::entry::Entry;
 use crate::rdb::encode::length;
-use crate::table::Keyed;
+use crate::store::entry::Entry;
+use crate::store::table::Keyed;
 use std::borrow::Borrow;
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};

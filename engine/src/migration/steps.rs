@@ -1,11 +1,11 @@
 //! The records of a move. Each may come twice, or late, from a sentinel that leads no more.
 
 use super::{Frozen, Move, MoveError, Selection};
-use crate::blocking::{BlockKind, Waiter};
 use crate::engine::Engine;
-use crate::outcome::Outcomes;
-use crate::reply::Reply;
-use crate::table::Keyed;
+use crate::session::blocking::{BlockKind, Waiter};
+use crate::session::outcome::Outcomes;
+use crate::session::reply::Reply;
+use crate::store::table::Keyed;
 use holdfast_proto::command;
 use holdfast_proto::frame::AnswerStatus;
 use holdfast_proto::migration::{CROSSSLOT, OUTDATED, SlotSet};

@@ -1,19 +1,19 @@
 //! What travels with slots: a sequence of items, each `len: u64`, a kind, and fields as checkpoints have them. A
 //! later item about a key replaces an earlier one. Times are those of the clock, which shards have in common.
 
-use crate::blocking::Waiter;
 use crate::checkpoint::LoadError;
 use crate::checkpoint::sections::{Section, write_lane, write_registered, write_waiter};
 use crate::config::EngineConfig;
-use crate::entry::{Deadline, Entry};
-use crate::evict::Access;
-use crate::lane::{KEPT_BYTES_MAX, Lane};
 use crate::rdb::encode::{StringWriter, length, plain_string};
 use crate::rdb::value::Stored;
 use crate::rdb::{self, kind};
 use crate::script::{Function, Libraries};
-use crate::table::Keyed;
-use crate::value::Packing;
+use crate::session::blocking::Waiter;
+use crate::session::lane::{KEPT_BYTES_MAX, Lane};
+use crate::store::entry::{Deadline, Entry};
+use crate::store::evict::Access;
+use crate::store::table::Keyed;
+use crate::types::Packing;
 use holdfast_proto::slot::Slot;
 
 const KEY: u8 = 1;
@@ -240,7 +240,7 @@ fn shifted(mut waiter: Waiter, by_ms: i64) -> Waiter {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::lane::Kept;
+    use crate::session::lane::Kept;
     use holdfast_proto::ids::WorkerId;
 
     #[test]

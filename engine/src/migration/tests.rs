@@ -408,7 +408,7 @@ fn long_names_that_pile_up_end_the_copy() {
 
 #[test]
 fn long_names_are_held_once_by_the_target_and_the_source() {
-    use crate::engine::tests::heap::peak_of;
+    use crate::testing::heap::peak_of;
     let (mut pair, name, value) = (Pair::with(&[]), "n".repeat(440_000), "v".repeat(70_000));
     (0..64).for_each(|number| pair.write(&[&format!("SET {{m}}{number}{name} {value}")]));
     pair.piece_len = 1 << 20;

@@ -2,12 +2,12 @@
 
 use super::{Move, MoveError, Selection};
 use crate::engine::Engine;
-use crate::entry::Entry;
-use crate::hash;
-use crate::keyspace::FIXED_BYTES;
-use crate::table::Keyed;
-use crate::value::ValueRef;
-use crate::value::packed::Item;
+use crate::store::FIXED_BYTES;
+use crate::store::entry::Entry;
+use crate::store::hash;
+use crate::store::table::Keyed;
+use crate::types::ValueRef;
+use crate::types::packed::Item;
 use holdfast_proto::migration::{IMPORT_FINISHED, IMPORT_MARK, RESTORE_MARK, is_restore_mark};
 use holdfast_proto::slot::Slot;
 use holdfast_proto::v1;

@@ -1,7 +1,7 @@
 //! Scalars of the format, read: from a slice or from a stream, with the checksum kept on the way.
 
 use super::{Error, STRING_LEN_MAX, crc64, lzf};
-use crate::value::packed;
+use crate::types::packed;
 use std::borrow::Cow;
 use std::io::Read;
 

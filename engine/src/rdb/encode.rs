@@ -2,7 +2,7 @@
 
 use super::lzf;
 use crate::checkpoint::Spill;
-use crate::num::parse_i64;
+use crate::types::num::parse_i64;
 
 /// Strings shorter than this are not worth a try at compression, as in Redis.
 const COMPRESS_LEN_MIN: usize = 21;

@@ -5,9 +5,9 @@ use super::encode::StringWriter;
 use super::foreign::{self, Dialect};
 use super::{Error, kind, opcode, payload, value};
 use crate::config::EngineLimits;
-use crate::entry::Entry;
-use crate::table::Keyed;
-use crate::value::ValueRef;
+use crate::store::entry::Entry;
+use crate::store::table::Keyed;
+use crate::types::ValueRef;
 use std::io::Read;
 
 /// Bytes of the magic and the version together.

@@ -1,9 +1,9 @@
 use super::super::FileWriter;
 use super::*;
-use crate::value::Value;
-use crate::value::hash::Hash;
-use crate::value::packed::Packed;
-use crate::value::stream::StreamId;
+use crate::types::Value;
+use crate::types::hash::Hash;
+use crate::types::packed::Packed;
+use crate::types::stream::StreamId;
 use std::assert_matches;
 
 /// A file without checksum.
@@ -63,7 +63,7 @@ fn checkpoints_are_whole() {
     let mut hash = Hash::new();
     hash.set(b"f", b"v", &EngineLimits::REDIS);
     hash.set_deadline(b"f", Some(77));
-    let mut stream = crate::value::stream::Stream::default();
+    let mut stream = crate::types::stream::Stream::default();
     stream.producers.get_or_insert_default().add(b"p", b"e", StreamId::new(5, 0));
     for value in [Value::Hash(hash), Value::Stream(Box::new(stream))] {
         let entry = Entry::new(b"k", value, None);

@@ -3,7 +3,7 @@
 use super::encode::{self, StringWriter};
 use super::file::FileKey;
 use super::{VERSION, crc64, opcode};
-use crate::table::Keyed;
+use crate::store::table::Keyed;
 use std::io::{self, Write};
 
 /// Written at a time.

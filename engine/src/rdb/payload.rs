@@ -6,7 +6,7 @@ use super::{
     DUMP_FOOTER_LEN, Error, VERSION, VERSION_FIELDS, VERSION_VALKEY, crc64, is_known, kind, value,
 };
 use crate::config::EngineLimits;
-use crate::value::{Value, ValueRef};
+use crate::types::{Value, ValueRef};
 use std::io::Read;
 
 /// The payload of a value. Where moments of the clock stand in it, the clock is so far ahead; where Valkey's

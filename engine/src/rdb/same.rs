@@ -1,9 +1,9 @@
 //! Whether two servers hold the same, however they store it.
 
 use super::{Error, payload};
+use crate::apply::digest::Digest;
 use crate::config::EngineLimits;
-use crate::digest::Digest;
-use crate::value::ValueRef;
+use crate::types::ValueRef;
 
 /// A digest of what a DUMP payload holds: equal for equal content in whatever encoding and of whatever server.
 /// Times that servers note for themselves (when a consumer was last seen) do not count, nor does a HyperLogLog's last count.

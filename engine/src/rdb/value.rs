@@ -1,4 +1,4 @@
-//! What the RDB forms of all [data types](crate::value) share.
+//! What the RDB forms of all [data types](crate::types) share.
 //!
 //! Written are the forms of Redis 7.0: packed collections as they are stored, since both sides use
 //! the same packed form, the others element by element. Read is every form since Redis 2.4.
@@ -7,9 +7,9 @@ use super::decode::{Decoder, Source};
 use super::encode::StringWriter;
 use super::{Error, kind};
 use crate::config::EngineLimits;
-use crate::value::packed::{Item, Iter};
-use crate::value::set::Set;
-use crate::value::{Value, ValueRef};
+use crate::types::packed::{Item, Iter};
+use crate::types::set::Set;
+use crate::types::{Value, ValueRef};
 
 /// Writes the parts of a large value from `at` on (0 to begin) until `out` has `len_max` bytes, at
 /// least one part. Returns where to go on, `None` at the end. The value must not change in between.
@@ -60,7 +60,7 @@ pub(crate) fn read_own<S: Source>(
     };
     let entries = match stored {
         Stored::Table => 0,
-        Stored::Packed => crate::value::PACKED_MAX,
+        Stored::Packed => crate::types::PACKED_MAX,
         _ => return read(kind, input, limits),
     };
     let limits = EngineLimits {

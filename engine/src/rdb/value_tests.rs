@@ -1,15 +1,15 @@
 use super::super::{VERSION, crc64, payload, ziplist};
 use super::*;
-use crate::digest::Digest;
-use crate::growth::{IN_ORDER, IN_TABLE};
+use crate::apply::digest::Digest;
+use crate::memory::growth::{IN_ORDER, IN_TABLE};
 use crate::rdb::container;
 use crate::rdb::encode::{double, length};
-use crate::value::hash::Hash;
-use crate::value::list::{End, List};
-use crate::value::packed::Packed;
-use crate::value::stream::group::{Group, Pending};
-use crate::value::stream::{Stream, StreamId};
-use crate::value::zset::ZSet;
+use crate::types::hash::Hash;
+use crate::types::list::{End, List};
+use crate::types::packed::Packed;
+use crate::types::stream::group::{Group, Pending};
+use crate::types::stream::{Stream, StreamId};
+use crate::types::zset::ZSet;
 use proptest::prelude::*;
 use std::assert_matches;
 
@@ -51,7 +51,7 @@ fn signed(mut body: Vec<u8>) -> Vec<u8> {
 }
 
 fn read_body(body: &[u8]) -> Result<Value, Error> {
-    crate::hash::enter(5);
+    crate::store::hash::enter(5);
     payload::read(&signed(body.to_vec()), 0, &REDIS)
 }
 
@@ -72,7 +72,7 @@ fn values() -> impl Strategy<Value = Value> {
     let limits = any::<bool>().prop_map(|big| if big { BIG } else { REDIS });
     let texts = prop::collection::vec(text(), 1..150);
     (0..6, texts, limits).prop_map(|(kind, texts, limits)| {
-        crate::hash::enter(5);
+        crate::store::hash::enter(5);
         match kind {
             0 => Value::from_bytes(&texts.concat()),
             1 => {
@@ -347,7 +347,7 @@ fn a_consumer_seen_at_the_latest_time_is_the_same_after_a_checkpoint() {
 }
 
 fn read_within(body: &[u8], room: usize) -> Result<Value, Error> {
-    crate::hash::enter(5);
+    crate::store::hash::enter(5);
     payload::read_within(&signed(body.to_vec()), 0, &REDIS, room)
 }
 
@@ -407,7 +407,7 @@ proptest! {
     fn a_payload_needs_no_more_room_than_its_value_takes(value in values()) {
         let payload = payload::write(reference(&value), 0, false);
         // The elements of a packed value are counted as those of a table.
-        let room = reference(&value).memory() + crate::value::PACKED_MAX * crate::growth::IN_ORDER;
+        let room = reference(&value).memory() + crate::types::PACKED_MAX * crate::memory::growth::IN_ORDER;
         prop_assert!(payload::read_within(&payload, 0, &BIG, room).is_ok());
     }
 }

@@ -5,7 +5,7 @@
 //! its encoding and its data.
 
 use super::Error;
-use crate::value::packed::Item;
+use crate::types::packed::Item;
 
 const HEADER_LEN: usize = 10;
 const END: u8 = 0xFF;

@@ -6,10 +6,10 @@ use super::library::{self, Function, Libraries};
 use super::shebang::{self, Flags};
 use super::vm::{Code, Invocation};
 use crate::checkpoint::sections::write_functions;
-use crate::command::{Command, CommandResult, Ctx, is_option};
-use crate::error::CommandError;
-use crate::num::int_arg;
-use crate::replication::effects::Step;
+use crate::commands::error::CommandError;
+use crate::commands::{Command, CommandResult, Ctx, is_option};
+use crate::effects::Step;
+use crate::types::num::int_arg;
 use holdfast_proto::glob::Search;
 use holdfast_proto::{sha1, text};
 use std::sync::Arc;
@@ -113,7 +113,7 @@ fn fcall(ctx: &mut Ctx<'_>, args: &[&[u8]], read_only: bool) -> CommandResult {
         libraries.function(args[1]).ok_or(CommandError::Text("ERR Function not found"))?;
     let (code, sha, flags) = (Arc::clone(&library.code), library.sha, function.flags);
 
-    let count = crate::num::parse_i64(args[2])
+    let count = crate::types::num::parse_i64(args[2])
         .ok_or(CommandError::Text("ERR Bad number of keys provided"))?;
     if count > args.len() as i64 - 3 {
         return Err(CommandError::Text("ERR Number of keys can't be greater than number of args"));

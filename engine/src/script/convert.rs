@@ -98,7 +98,7 @@ impl<'a> Parser<'a> {
 
     /// `-1` for null.
     fn number(&mut self) -> i64 {
-        crate::num::parse_i64(self.line()).unwrap_or(-1)
+        crate::types::num::parse_i64(self.line()).unwrap_or(-1)
     }
 
     fn bytes(&mut self, len: usize) -> &'a [u8] {

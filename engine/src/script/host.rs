@@ -5,15 +5,15 @@ use super::libraries::Random;
 use super::run::Stop;
 use super::server_commands;
 use super::shebang::Flags;
-use crate::command::{self, Ctx, Registered};
+use crate::commands::random::Rng;
+use crate::commands::{self, Ctx, Registered};
 use crate::config::EngineLimits;
-use crate::engine::NO_REPLICAS;
-use crate::growth::OUT_OF_MEMORY;
-use crate::keyspace::{Clock, Keyspace};
-use crate::random::Rng;
-use crate::replication::effects::Call;
-use crate::replication::{Verdict, run_recorded};
-use crate::reply::{Reply, TOO_LONG};
+use crate::effects::Call;
+use crate::execute::NO_REPLICAS;
+use crate::execute::{Verdict, run_recorded};
+use crate::memory::growth::OUT_OF_MEMORY;
+use crate::session::reply::{Reply, TOO_LONG};
+use crate::store::{Clock, Keyspace};
 use holdfast_proto::acl;
 use holdfast_proto::command::{self as table, CommandSpec, flag};
 use holdfast_proto::frame::push::Denied;
@@ -111,7 +111,7 @@ impl<'a> Host<'a> {
         } else if !server_commands::answer(
             self.space, self.clock, spec, args, self.resp3, self.reply,
         ) {
-            let command = command::lookup(args[0], self.space.level).ok_or_else(|| {
+            let command = commands::lookup(args[0], self.space.level).ok_or_else(|| {
                 let name = spec.name.replace('|', " ").to_ascii_uppercase();
                 refused(&format!("{name} is not available in scripts"))
             })?;
@@ -267,7 +267,7 @@ impl<'a> Host<'a> {
     }
 
     fn select(&mut self, number: &[u8]) -> Result<(), CallError> {
-        let db = crate::num::parse_i64(number)
+        let db = crate::types::num::parse_i64(number)
             .ok_or_else(|| refused("value is not an integer or out of range"))?;
         self.db = u16::try_from(db)
             .ok()
@@ -288,11 +288,11 @@ fn key_in_other_database<'a>(spec: &CommandSpec, args: &[&'a [u8]]) -> Option<(u
     let (db, key) = match spec.name {
         "move" => (args[2], args[1]),
         "copy" => {
-            (args[3..].windows(2).rfind(|pair| command::is_option(pair[0], "DB"))?[1], args[2])
+            (args[3..].windows(2).rfind(|pair| commands::is_option(pair[0], "DB"))?[1], args[2])
         }
         _ => return None,
     };
-    Some((crate::num::parse_i64(db)?.try_into().ok()?, key))
+    Some((crate::types::num::parse_i64(db)?.try_into().ok()?, key))
 }
 
 #[cold]

@@ -165,7 +165,7 @@ mod tests {
 
     #[test]
     fn short_decimals_are_written_like_any_number() {
-        let mut rng = crate::random::Rng::new(1, 0, 0);
+        let mut rng = crate::commands::random::Rng::new(1, 0, 0);
         for _ in 0..200_000 {
             let whole = (rng.next() as i64 >> (rng.next() % 64)) as f64;
             let number = whole / super::POWERS_OF_TEN[rng.next() as usize % 7];

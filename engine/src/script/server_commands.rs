@@ -1,7 +1,7 @@
 //! Commands about the server rather than its data. Proxies answer them for clients; a script gets the view of its shard.
 
-use crate::keyspace::{Clock, Keyspace};
 use crate::server::Status;
+use crate::store::{Clock, Keyspace};
 use holdfast_proto::command::{self, CommandSpec, Edition, Group};
 use holdfast_proto::glob::Search;
 use holdfast_proto::resp::encode;

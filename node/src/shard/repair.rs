@@ -1,4 +1,4 @@
-//! A replica that has executed what the log will never have is *stale* (`engine/src/engine/repair.rs`). That happens to
+//! A replica that has executed what the log will never have is *stale* (`engine/src/apply/repair.rs`). That happens to
 //! a deposed primary, and to one that has aborted a script.
 //!
 //! It goes on storing the log and voting. It asks the leader for a patch, applies the log exactly as far as the leader
