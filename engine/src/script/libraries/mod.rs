@@ -36,8 +36,8 @@ pub(super) fn open(stack: &mut Stack<'_>) -> Sandbox {
         stack.set_field(name);
     }
     base::replace_functions(stack);
-    let added: [(&str, fn(&mut Stack<'_>)); _] = [
-        ("bit", bits::push),
+    let added = [
+        ("bit", bits::push as fn(&mut Stack<'_>)),
         ("cjson", json::push),
         ("cmsgpack", msgpack::push),
         ("os", base::push_os),
