@@ -245,6 +245,7 @@ impl Executor {
         self.forget_batches();
         self.end_repair();
         self.checkpoint.restored(index);
+        self.inform_scripts();
         self.publish();
         self.note_loaded();
         self.node.consensus.send(ToConsensus::Applied { shard, index });
