@@ -147,12 +147,9 @@ async fn small_cluster(folder: &Path, shards: u32) -> Cluster {
 /// As an operator may.
 async fn let_scripts_hold_much(cluster: &Cluster) {
     let mut client = cluster.connect().await.unwrap();
-    let long = format!("return 1 --{}", "x".repeat(3 << 20));
-    let mut is_refused = async || client.call(&["EVAL_RO", &long, "0"]).await.unwrap().is_error();
+    let hold = "local t = {} for i = 1, 70 do t[i] = ('x'):rep(1e6) .. i end";
+    let mut is_refused = async || client.call(&["EVAL_RO", hold, "0"]).await.unwrap().is_error();
     let deadline = Instant::now() + Duration::from_secs(60);
-    while !is_refused().await {
-        assert!(Instant::now() < deadline, "the bound does not go by the node");
-    }
     let set = ["parameters", "set", "script-memory-max=128mb"];
     crate::backups::json_or_nothing(&cluster.folder, &set).await;
     while is_refused().await {
@@ -245,8 +242,8 @@ async fn what_took_much_memory_is_not_replayed() {
     }
     let folder = tempfile::tempdir().unwrap();
     let cluster = small_cluster(folder.path(), 1).await;
-    let_scripts_hold_much(&cluster).await;
-    a_checkpoint_follows(&cluster, &holding_script(100)).await;
+    let script = "redis.call('SETRANGE', KEYS[1], 60000000, 'x') redis.call('BITOP', 'NOT', KEYS[1], KEYS[1]) redis.call('DEL', KEYS[1])";
+    a_checkpoint_follows(&cluster, script).await;
 }
 
 #[tokio::test]

@@ -1,6 +1,6 @@
 //! Committed entries. A follower applies them; a primary has executed them already, and only notes their commit.
 //!
-//! Nothing here runs a script, waits for memory or refuses a record.
+//! Nothing here runs a script, asks the memory pool or refuses a record. Only the replays of a node that starts take turns.
 
 use super::poison::{self, Treatment};
 use super::primary::quarantine;
@@ -17,8 +17,11 @@ use holdfast_platform::{bridge, clock};
 use holdfast_proto::frame::{BATCH_HEADER_LEN, RecordOp};
 use holdfast_proto::ids::{LogIndex, WorkerId};
 use holdfast_proto::level::{EXECUTE_FIRST, describe_unknown, needs_bridge};
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
+
+/// Held for the rest of its entries by a shard that replays alone. The memory is the process's, so this is too.
+static REPLAY: Mutex<()> = Mutex::new(());
 
 impl Executor {
     pub(super) fn apply(&mut self, entries: Vec<Committed>) {
@@ -41,9 +44,13 @@ impl Executor {
         }
         let begun = clock::instant();
         let mut entries = self.repair.admit(entries).into_iter();
+        let mut alone = None;
         while let Some(entry) = entries.next() {
             if entry.index <= self.applied {
                 continue;
+            }
+            if alone.is_none() && self.memory.replays_alone(&entry, &self.engine) {
+                alone = Some(crate::sync::lock::lock(&REPLAY));
             }
             let used_before = self.engine.has_garbage().then(|| self.engine.memory_used());
             self.pipeline.recovery = entry.recovery;
@@ -68,6 +75,10 @@ impl Executor {
                     return;
                 }
             }
+        }
+        if let Some(_alone) = alone {
+            // What these entries have deleted is free before the next shard begins.
+            self.engine.collect_garbage_for(usize::MAX);
         }
         self.checkpoint.replay += clock::since(begun);
         self.look_for_passed_excess();

@@ -64,6 +64,8 @@ pub(crate) struct Start {
     pub(crate) engine: Engine,
     /// The index of the state in `engine`.
     pub(crate) applied: LogIndex,
+    /// The last entry on the disk, committed or not.
+    pub(crate) log_end: LogIndex,
     pub(crate) folder: PathBuf,
     pub(crate) spec: Arc<v1::ClusterSpec>,
 }
@@ -95,7 +97,7 @@ pub(crate) struct Executor {
 
 impl Executor {
     pub(crate) fn new(start: Start) -> Self {
-        let Start { node, shared, inbox, engine, applied, folder, spec } = start;
+        let Start { node, shared, inbox, engine, applied, log_end, folder, spec } = start;
         let marker = &shared.marker;
         let mut pipeline = Pipeline::default();
         if let Some(id) = marker.take_poison_request() {
@@ -113,7 +115,11 @@ impl Executor {
             pipeline,
             reads: Reads::default(),
             duties: Duties::default(),
-            memory: Memory::new(node.executing.clone(), shared.execution.transient.clone()),
+            memory: Memory::new(
+                node.executing.clone(),
+                shared.execution.transient.clone(),
+                log_end,
+            ),
             guard: Guard::new(marker.clone()),
             repair: Repair::default(),
             checkpoint: CheckpointJob::new(

@@ -408,6 +408,7 @@ pub(crate) fn open(
     config.limit_queues(queue_bytes);
     config.read_budget = node.read_budget.clone();
     tune(&mut config);
+    let log_end = found.stored.as_ref().map_or(LogIndex(0), |stored| stored.last.0);
     let (stored, reader) = (found.stored, found.reader);
     let long = stored
         .as_ref()
@@ -435,6 +436,7 @@ pub(crate) fn open(
         inbox: handle.executor.clone(),
         engine: found.engine,
         applied: found.applied,
+        log_end,
         folder: disk.folder(shard),
         spec: Arc::clone(&what.spec),
     });

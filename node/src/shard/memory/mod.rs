@@ -15,7 +15,12 @@ use crate::shared::messages::ToConsensus;
 use crate::shared::records::{InternalRecord, may_propose, under_way_from};
 use crate::sync::lock::lock;
 use admission::Admission;
-use holdfast_engine::{Engine, EvictPolicy, EvictionConfig, NO_GROWTH, ReplyBounds, Victim};
+use holdfast_consensus::Committed;
+use holdfast_engine::{
+    Coming, Engine, EvictPolicy, EvictionConfig, NO_GROWTH, Records, ReplyBounds, Victim,
+};
+use holdfast_proto::frame::BATCH_HEADER_LEN;
+use holdfast_proto::ids::LogIndex;
 use holdfast_proto::parameters::ClusterSettings;
 use std::cell::Cell;
 use std::sync::Arc;
@@ -55,12 +60,26 @@ pub(super) struct Memory {
     pub(super) limit: MemoryLimit,
     pub(super) admission: Admission,
     defrag: defrag::Defrag,
+    /// The end of the log when the replica was opened.
+    replay_end: LogIndex,
 }
 
 impl Memory {
-    pub(super) fn new(executing: Account, transient: Gauge) -> Self {
+    pub(super) fn new(executing: Account, transient: Gauge, replay_end: LogIndex) -> Self {
         let admission = Admission::new(executing, transient);
-        Self { limit: MemoryLimit::default(), admission, defrag: Default::default() }
+        Self { limit: MemoryLimit::default(), admission, defrag: Default::default(), replay_end }
+    }
+
+    /// Whether the shards of this node must not replay such an entry side by side. Each may have been far beyond its share,
+    /// which the node has borne because that was at different times.
+    #[inline]
+    pub(super) fn replays_alone(&self, entry: &Committed, engine: &Engine) -> bool {
+        /// Free memory for each shard that is taken to be enough.
+        const AMPLE_BYTES: u64 = 256 << 20;
+        let is_cheap = |command: Option<Coming<'_>>| command.is_some_and(|it| engine.is_cheap(it));
+        entry.index <= self.replay_end
+            && growth_bytes_max() / self.limit.shards() < AMPLE_BYTES
+            && entry.data.get(BATCH_HEADER_LEN..).is_some_and(|it| !Records::new(it).all(is_cheap))
     }
 
     /// The state has just been loaded, and so is as dense as it gets.
