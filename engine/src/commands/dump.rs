@@ -44,9 +44,8 @@ fn restore(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
         return Err(BUSY_KEY);
     }
     let ttl = u64::try_from(int_arg(ttl)?).map_err(|_| NEGATIVE_TTL)?;
-    let (value, counted) = match options.join {
-        // Its request was found to fit.
-        false => (unpack(ctx, payload)?, payload.len()),
+    let (value, freed) = match options.join {
+        false => (unpack(ctx, payload)?, 0),
         true => join(ctx, key, payload)?,
     };
     let now_ms = ctx.keys.now_ms();
@@ -61,7 +60,7 @@ fn restore(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
         // Only REPLACE gets here with an old key: it is gone, and so is the new one already.
         ctx.keys.delete(key);
     } else {
-        ctx.keys.space().growth.add(ValueRef::from(&value).memory().saturating_sub(counted))?;
+        ctx.keys.space().growth.add(ValueRef::from(&value).memory().saturating_sub(freed))?;
         ctx.keys.replace(key, value, expire_at);
         ctx.keys.notify(EventClasses::GENERIC, "restore", key);
         ctx.keys.restore_access(key, options.idle_s, options.frequency);
@@ -72,7 +71,7 @@ fn restore(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
 
 fn unpack(ctx: &mut Ctx<'_>, payload: &[u8]) -> Result<Value, CommandError> {
     let ahead_ms = ctx.keys.clock_ahead_ms();
-    let room = unpack_room(ctx).saturating_add(payload.len());
+    let room = unpack_room(ctx);
     payload::read_within(payload, ahead_ms, ctx.limits, room).map_err(payload_error)
 }
 
@@ -81,7 +80,7 @@ fn unpack(ctx: &mut Ctx<'_>, payload: &[u8]) -> Result<Value, CommandError> {
 fn join(ctx: &mut Ctx<'_>, key: &[u8], last: &[u8]) -> Result<(Value, usize), CommandError> {
     let counted = visit_pieces(ctx, key, |_| {})?;
     let ahead_ms = ctx.keys.clock_ahead_ms();
-    let room = unpack_room(ctx).saturating_add(counted + last.len());
+    let room = unpack_room(ctx).saturating_add(counted);
     let mut check = payload::Check::new(counted + last.len());
     visit_pieces(ctx, key, |piece| check.add(piece))?;
     check.add(last);
