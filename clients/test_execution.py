@@ -75,6 +75,24 @@ class Pushes(Servers):
 
         self.assertEqual(self.same(program)[1:3], ["PONG", ["invalidate", ["k"]]])
 
+    def test_what_is_read_last_stays_tracked(self):
+        cases = [("NOLOOP", ("EVAL", "redis.call('del', KEYS[1]) return redis.call('exists', KEYS[1])", 1, "s")),
+                 ("OPTOUT", ("XREAD", "BLOCK", 100, "STREAMS", "s", 0))]
+        for option, read in cases:
+            with Holdfast().connect(resp3=True) as reader, Holdfast().connect() as writer:
+                writer("XADD", "s", "*", "f", "v")
+                reader("CLIENT", "TRACKING", "ON", option), reader(*read)
+                writer("XADD", "s", "*", "f", "v")
+                self.assertEqual(reader.pushes(1), [["invalidate", ["s"]]], option)
+
+    def test_no_message_overtakes_the_confirmation_behind_a_script(self):
+        with Holdfast().connect() as c, Holdfast().connect() as other:
+            c.send("EVAL", "while true do end", 1, "{a}"), c.send("SUBSCRIBE", "{b}")
+            until(lambda: other("PUBLISH", "{b}", "first") == 1)
+            other("PUBLISH", "{b}", "second")
+            until(lambda: other("SCRIPT", "KILL") == "OK")
+            self.assertEqual([c.read()[:3], c.read()[0], c.read()[0]], ["ERR", "subscribe", "message"])
+
     def test_a_key_that_is_read_and_then_written_is_invalidated(self):
         with Holdfast().connect(resp3=True) as c:
             c("CLIENT", "TRACKING", "ON")
@@ -89,6 +107,18 @@ class Pushes(Servers):
             self.assertEqual([c.read(), c.read()], [1, ["message", "own", "one"]])
             c("MULTI"), c("PUBLISH", "own", "two"), c.send("EXEC")
             self.assertEqual([c.read(), c.read()], [[1], ["message", "own", "two"]])
+
+
+class Libraries(Servers):
+    def test_variables_start_anew_on_each_primary(self):
+        code = "#!lua name=anew\nlocal n = 0 redis.register_function('anew', function() n = n + 1 return n end)"
+        with Holdfast().connect() as c:
+            c("FUNCTION", "LOAD", "REPLACE", code)
+            # With three replicas, one of them leads twice.
+            for _ in range(4):
+                self.assertEqual(c("FCALL", "anew", 0), 1)
+                cluster.operator("failover", "1")
+            c("FUNCTION", "DELETE", "anew")
 
 
 class LongScripts(Servers):

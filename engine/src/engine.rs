@@ -240,6 +240,11 @@ impl Engine {
         self.space.scripting.busy = Some(busy);
     }
 
+    /// When the replica becomes the primary, or stops being it.
+    pub fn drop_interpreters(&mut self) {
+        self.space.scripting.drop_interpreters();
+    }
+
     /// Gives a primary's scripts and transactions the process to ask.
     pub fn serve_in(&mut self, server: Option<Arc<dyn crate::Server>>) {
         self.space.server = server;

@@ -211,7 +211,7 @@ pub enum Response {
     /// ([`push::invalidated_keys`]); no key: any may have changed.
     Invalidate { keys: Bytes },
     /// A script or transaction with [`flags::TRACK`] was executed, and the primary remembers the keys that it has read.
-    /// Laid out as [`Self::Invalidate`], and sent ahead of the request's own invalidations and answer.
+    /// Laid out as [`Self::Invalidate`], and sent ahead of the request's answer, in order with its own invalidations.
     Tracked { keys: Bytes },
 }
 

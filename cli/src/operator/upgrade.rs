@@ -88,8 +88,8 @@ pub(super) async fn run(args: &UpgradeArgs, cluster: &ClusterArgs) -> anyhow::Re
     }
     if !args.check && needs_bridge(topology.level) {
         eprintln!(
-            "Nodes and proxies run the bridge, which converts the cluster in ten minutes. After the event \
-             `behaviour-level`, run this command again."
+            "Nodes and proxies run the bridge, which converts the cluster in ten minutes. Run this command again when each node has \
+             logged `the replica is converted` for each of its shards."
         );
     }
     Ok(())

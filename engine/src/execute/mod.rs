@@ -320,7 +320,7 @@ impl Engine {
             position: 0,
         };
         self.heed_flags(header.flags);
-        if header.flags & flags::TRACK != 0 {
+        if header.flags & flags::TRACK != 0 && may_run_script(header.op, body) {
             self.space.effects.track();
         }
         let (mut start, memory) = (out.buf.len(), self.space.memory_of(place.db));

@@ -30,6 +30,9 @@ pub(super) struct Runner {
 /// Runs a script or function, and writes its reply. Without `flags` it is a script that says nothing about itself.
 pub(super) fn run(ctx: &mut Ctx<'_>, call: &Invocation<'_>, flags: Option<Flags>, read_only: bool) {
     let is_function = matches!(call.code, Code::Function { .. });
+    let now_us = ctx.keys.clock().now_ms.saturating_mul(1000);
+    let time_us = &mut ctx.keys.space().scripting.time_us;
+    *time_us = now_us.max(*time_us + 1);
     with_runner(ctx, is_function, |ctx, runner, busy| {
         let run = Run::new(ctx.limits.script_memory_max, busy);
         run.host.replace(Some(Host::new(

@@ -64,6 +64,9 @@ pub(crate) struct Scripting {
     /// That of functions, where libraries keep their variables from one call to the next.
     functions: Option<Box<execute::Runner>>,
     random: Option<libraries::Random>,
+    /// What `TIME` says in the present script, in the shard's time. No two scripts get the same, because rate limiters
+    /// make names of it, and a whole batch has one millisecond.
+    time_us: u64,
 }
 
 impl Scripting {
@@ -134,6 +137,11 @@ impl Scripting {
             }
         };
         self.libraries.insert(&name, code, functions, false)
+    }
+
+    /// Another primary runs the scripts in between, so what these have kept would be outdated.
+    pub(crate) fn drop_interpreters(&mut self) {
+        (self.scripts, self.functions, self.random) = (None, None, None);
     }
 
     pub(crate) fn flush_scripts(&mut self) {

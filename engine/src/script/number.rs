@@ -1,5 +1,6 @@
 //! Numbers as C's `printf` writes them and `strtod` reads them.
 
+use holdfast_proto::resp::encode::{DoubleBuffer, format_double};
 use smallvec::SmallVec;
 
 /// The significant digits with which Lua turns a number into a string.
@@ -19,13 +20,13 @@ pub(super) fn truncate(number: f64) -> i64 {
     if (-LIMIT..LIMIT).contains(&number) { number as i64 } else { i64::MIN }
 }
 
-/// For `redis.call`: integers as such, other numbers with 17 digits.
+/// For `redis.call`: integers as such, other numbers with the fewest digits that read back alike.
 #[inline]
 pub(super) fn as_argument(number: f64) -> Digits {
     if number as i64 as f64 == number && number.abs() < i64::MAX as f64 / 2.0 {
         return itoa::Buffer::new().format(number as i64).as_bytes().into();
     }
-    general(number, 17)
+    format_double(number, &mut DoubleBuffer::default()).into()
 }
 
 /// `%.{digits}g`: at most so many significant digits, no zeros at the end.

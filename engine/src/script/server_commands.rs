@@ -37,9 +37,10 @@ fn answer_keyless(
         ("ping" | "echo", [_, text]) => encode::bulk(out, text),
         ("ping", _) => encode::error(out, "ERR wrong number of arguments for 'ping' command"),
         ("time", _) => {
+            let now_us = space.scripting.time_us.saturating_add_signed(space.clock_ahead_ms * 1000);
             encode::array(out, 2);
-            encode::bulk_integer(out, (now_ms / 1000) as i64);
-            encode::bulk_integer(out, (now_ms % 1000 * 1000) as i64);
+            encode::bulk_integer(out, (now_us / 1_000_000) as i64);
+            encode::bulk_integer(out, (now_us % 1_000_000) as i64);
         }
         ("wait", _) => encode::integer(out, 0),
         ("lastsave", _) => encode::integer(out, server?.status().last_save_unix_s as i64),

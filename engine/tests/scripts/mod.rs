@@ -120,3 +120,21 @@ pub(crate) fn shown(value: &Value) -> String {
         other => format!("{other:?}"),
     }
 }
+
+/// As Redis 7.2 does; 7.0, which the comparisons use, passes 17 digits.
+#[test]
+fn fractions_reach_commands_with_their_shortest_digits() {
+    let script = "redis.call('set', 'k', 4.3) return redis.call('get', 'k')";
+    assert_eq!(Logged::new().text(script), "4.3");
+}
+
+#[test]
+fn time_stands_still_in_a_script_and_differs_between_scripts() {
+    let mut ours = Logged::new();
+    let script = b"local a, b = redis.call('time'), redis.call('time') assert(a[2] == b[2]) return a[1] * 1e6 + a[2]";
+    let times = [(); 2].map(|()| ours.read(&[b"EVAL_RO", script, b"0"]));
+    assert!(
+        matches!(times, [Some(Value::Integer(a)), Some(Value::Integer(b))] if a < b),
+        "{times:?}"
+    );
+}

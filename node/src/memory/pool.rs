@@ -173,6 +173,22 @@ impl Account {
     }
 }
 
+/// A reservation for what a request is expected to take, which another thread can correct while the request runs.
+#[derive(Clone, Default)]
+pub(crate) struct Expected(Arc<Mutex<Option<Reservation>>>);
+
+impl Expected {
+    pub(crate) fn set(&self, reservation: Option<Reservation>) {
+        *lock(&self.0) = reservation;
+    }
+
+    pub(crate) fn correct(&self, bytes: u64) {
+        if let Some(reservation) = &mut *lock(&self.0) {
+            reservation.resize(bytes);
+        }
+    }
+}
+
 /// Counts until it is dropped.
 pub(crate) struct Reservation {
     account: Account,

@@ -115,11 +115,7 @@ impl Executor {
             pipeline,
             reads: Reads::default(),
             duties: Duties::default(),
-            memory: Memory::new(
-                node.executing.clone(),
-                shared.execution.transient.clone(),
-                log_end,
-            ),
+            memory: Memory::new(node.executing.clone(), &shared.execution, log_end),
             guard: Guard::new(marker.clone()),
             repair: Repair::default(),
             checkpoint: CheckpointJob::new(
@@ -381,6 +377,7 @@ impl Executor {
         if primary != self.primary {
             self.primary = primary;
             self.notifier.follow_role(&mut self.engine, primary);
+            self.engine.drop_interpreters();
         }
     }
 

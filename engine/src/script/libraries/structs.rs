@@ -212,13 +212,16 @@ fn unpack(stack: &mut Stack<'_>) -> Result<c_int> {
             b'c' => {
                 let mut field = field;
                 if size == 0 {
-                    let length = match stack.value(-1) {
-                        Value::Number(length) if stack.top() > stack.argument_count() => length,
-                        _ => {
-                            let text = "format 'c0' needs a previous size";
-                            return Err(Error::message(text));
+                    let previous = (stack.top() > stack.argument_count()).then(|| stack.value(-1));
+                    let length = match previous {
+                        Some(Value::Number(length)) => Some(length),
+                        Some(Value::String(text)) => {
+                            str::from_utf8(text).ok().and_then(|it| it.trim().parse().ok())
                         }
+                        _ => None,
                     };
+                    let length = length
+                        .ok_or_else(|| Error::message("format 'c0' needs a previous size"))?;
                     stack.pop(1);
                     used = if length >= 0.0 { length as usize } else { usize::MAX };
                     let end = at.checked_add(used);

@@ -208,6 +208,10 @@ impl Group {
         // The proxies have sent its batch to the next primary.
         let is_in_vain = !self.leads && shared.marker.executing().is_some();
         let Some((run, since)) = self.executing.script else { return };
+        if known.is_some() {
+            // Other shards must not wait for memory that a long script does not use.
+            shared.execution.expected.correct(shared.execution.transient.bytes());
+        }
         if !time_max.is_zero() && now >= since + time_max || is_in_vain {
             shared.execution.script.time_out(run);
         } else if exhausts_memory(shared.execution.transient.bytes()) {

@@ -3,12 +3,12 @@
 //! What a request takes is only known afterwards. So an executor reserves what its requests have taken lately, and they
 //! wait unexecuted while the pool has no room for that. Shards whose requests take little reserve nothing.
 
-use crate::memory::pool::{Account, Reservation};
+use crate::memory::pool::{Account, Expected};
 use crate::memory::transient::{self, Gauge};
 use holdfast_platform::clock;
 use std::time::Duration;
 
-/// One more executor is admitted after so long, because the others may be in long scripts, or their links slow.
+/// One more executor is admitted after so long, because the others may be in slow commands, or their links slow.
 const PATIENCE: Duration = Duration::from_secs(1);
 /// A batch reserves its replies from here on.
 const LONG_REPLIES_BYTES: usize = 1 << 20;
@@ -21,13 +21,22 @@ pub(in crate::shard) struct Admission {
     gauge: Gauge,
     /// The most that a recent request has taken, and when.
     peak: (u64, Duration),
-    reservation: Option<Reservation>,
+    /// Shared with the consensus loop, which corrects it during a long script.
+    reservation: Expected,
+    has_reservation: bool,
     waiting_since: Option<Duration>,
 }
 
 impl Admission {
-    pub(in crate::shard) fn new(account: Account, gauge: Gauge) -> Self {
-        Self { account, gauge, peak: Default::default(), reservation: None, waiting_since: None }
+    pub(in crate::shard) fn new(account: Account, gauge: Gauge, reservation: Expected) -> Self {
+        Self {
+            account,
+            gauge,
+            peak: Default::default(),
+            reservation,
+            has_reservation: false,
+            waiting_since: None,
+        }
     }
 
     /// Whether requests may be executed until the next [`Self::release`], on a shard with so much data.
@@ -35,7 +44,7 @@ impl Admission {
     pub(in crate::shard) fn admit(&mut self, data_bytes: u64) -> bool {
         // A long value may be read at any time, however long ago it was written or loaded.
         let bytes = self.peak.0.max(transient::largest_block().min(data_bytes));
-        bytes == 0 || self.reservation.is_some() || self.reserve(bytes)
+        bytes == 0 || self.has_reservation || self.reserve(bytes)
     }
 
     /// After a request. Returns whether it has taken much.
@@ -54,15 +63,17 @@ impl Admission {
         if bytes < LONG_REPLIES_BYTES {
             return true;
         }
-        let reservation = self.reservation.get_or_insert_with(|| self.account.reserve(0));
-        reservation.resize(bytes as u64 + self.peak.0);
+        self.reservation.set(Some(self.account.reserve(bytes as u64 + self.peak.0)));
+        self.has_reservation = true;
         !self.account.is_overdrawn(0)
     }
 
     /// The replies have been handed on, and have reservations of their own.
     #[inline]
     pub(in crate::shard) fn release(&mut self) {
-        self.reservation = None;
+        if std::mem::take(&mut self.has_reservation) {
+            self.reservation.set(None);
+        }
     }
 
     fn reserve(&mut self, bytes: u64) -> bool {
@@ -72,9 +83,11 @@ impl Admission {
         }
         crate::memory::measure_for(bytes);
         let since = self.waiting_since.unwrap_or(now);
-        self.reservation = self.account.try_admit(bytes, since, PATIENCE);
-        self.waiting_since = self.reservation.is_none().then_some(since);
-        self.reservation.is_some()
+        let reservation = self.account.try_admit(bytes, since, PATIENCE);
+        self.has_reservation = reservation.is_some();
+        self.waiting_since = reservation.is_none().then_some(since);
+        self.reservation.set(reservation);
+        self.has_reservation
     }
 }
 
@@ -88,10 +101,13 @@ mod tests {
         let account = Pool::for_test(3200, 1000).account(Class::Replies);
         let [mut first, mut second, mut small] = [150, 150, 0].map(|bytes| Admission {
             peak: (bytes, clock::monotonic()),
-            ..Admission::new(account.clone(), Gauge::default())
+            ..Admission::new(account.clone(), Gauge::default(), Expected::default())
         });
         assert!(first.admit(0) && !second.admit(0) && small.admit(0) && first.admit(0));
         first.release();
-        assert!(second.admit(0));
+        assert!(second.admit(0) && !first.admit(0));
+        // It is in a long script that holds little.
+        second.reservation.correct(0);
+        assert!(first.admit(0));
     }
 }

@@ -9,10 +9,10 @@ mod defrag;
 
 use super::Executor;
 use crate::memory::pool::{Account, queue_bytes};
-use crate::memory::transient::Gauge;
 use crate::memory::{Waste, growth_bytes_max, nearness};
 use crate::shared::messages::ToConsensus;
 use crate::shared::records::{InternalRecord, may_propose, under_way_from};
+use crate::shared::replica::Execution;
 use crate::sync::lock::lock;
 use admission::Admission;
 use holdfast_consensus::Committed;
@@ -65,8 +65,9 @@ pub(super) struct Memory {
 }
 
 impl Memory {
-    pub(super) fn new(executing: Account, transient: Gauge, replay_end: LogIndex) -> Self {
-        let admission = Admission::new(executing, transient);
+    pub(super) fn new(executing: Account, execution: &Execution, replay_end: LogIndex) -> Self {
+        let admission =
+            Admission::new(executing, execution.transient.clone(), execution.expected.clone());
         Self { limit: MemoryLimit::default(), admission, defrag: Default::default(), replay_end }
     }
 

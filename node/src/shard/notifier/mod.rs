@@ -272,13 +272,9 @@ impl Notifier {
             replies.count_unasked(record.worker, told.len());
             let is_tracked = record.flags & flags::TRACK != 0 && effects.contains(&Effect::Tracked);
             if is_tracked {
-                self.remember_reads(replies, &effects, record);
-            }
-            if self.watched.keys || is_tracked {
+                self.deliver_tracked(engine, replies, &effects, record);
+            } else if self.watched.keys {
                 self.deliver_invalidations(replies, &effects, (record.worker, record.tag));
-            }
-            if is_tracked {
-                self.forget_surplus(engine, replies, replies.holding());
             }
             self.deliver(engine, replies, &effects, || {
                 *ordinal += 1;

@@ -13,7 +13,7 @@ use holdfast_proto::frame::RecordHeader;
 use holdfast_proto::frame::push::{push_invalidate, push_tracked};
 use holdfast_proto::ids::WorkerId;
 use smallvec::SmallVec;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Of the names and readers of tracked keys together; `tracking-table-max-keys` bounds only their number.
 const NAMES_BYTES_MAX: usize = 64 << 20;
@@ -116,22 +116,41 @@ impl super::Notifier {
         self.forget_surplus(engine, replies, newest);
     }
 
-    /// A tracked script or transaction was executed.
-    pub(super) fn remember_reads(
+    /// A tracked script or transaction was executed. Its changes invalidate only what it had read before them.
+    pub(super) fn deliver_tracked(
         &mut self,
+        engine: &mut Engine,
         replies: &mut Replies,
         effects: &[Effect],
         record: &RecordHeader,
     ) {
-        let mut keys = Vec::new();
-        for effect in effects {
-            if let Effect::Read { key } = effect
-                && keys.last() != Some(&&key[..])
-            {
-                self.tracked.add(key, record.worker);
-                keys.push(&key[..]);
+        let (mut changed, mut has_changed_all) = (BTreeSet::new(), false);
+        let (mut outdated, mut current) = (BTreeSet::new(), BTreeSet::new());
+        for effect in effects.iter().rev() {
+            match effect {
+                Effect::AllChanged => has_changed_all = true,
+                Effect::Changed { key } => _ = changed.insert(&key[..]),
+                Effect::Read { key } if has_changed_all || changed.contains(&key[..]) => {
+                    _ = outdated.insert(&key[..])
+                }
+                Effect::Read { key } => _ = current.insert(&key[..]),
+                _ => {}
             }
         }
+        self.remember_reads(replies, outdated, record);
+        self.deliver_invalidations(replies, effects, (record.worker, record.tag));
+        self.remember_reads(replies, current, record);
+        self.forget_surplus(engine, replies, replies.holding());
+    }
+
+    fn remember_reads(
+        &mut self,
+        replies: &mut Replies,
+        keys: BTreeSet<&[u8]>,
+        record: &RecordHeader,
+    ) {
+        let keys = Vec::from_iter(keys);
+        keys.iter().for_each(|key| self.tracked.add(key, record.worker));
         let Some(out) = replies.output(record.worker) else { return };
         let start = out.len();
         push_tracked(out, record.tag, &keys);
@@ -140,7 +159,7 @@ impl super::Notifier {
     }
 
     /// After keys were added. `newest`: the last uncommitted entry.
-    pub(super) fn forget_surplus(
+    fn forget_surplus(
         &mut self,
         engine: &mut Engine,
         replies: &mut Replies,

@@ -1,5 +1,6 @@
 //! The request that the executor is at, for the threads that answer, stop or quarantine it from outside.
 
+use crate::memory::pool::Expected;
 use crate::memory::transient::Gauge;
 use crate::shared::attempt::Attempt;
 use holdfast_engine::BusyScript;
@@ -21,4 +22,6 @@ pub(crate) struct Execution {
     pub(crate) parked_reads: Mutex<Vec<(WorkerId, u64)>>,
     /// What the request that is being executed has taken.
     pub(crate) transient: Gauge,
+    /// What was reserved for it.
+    pub(crate) expected: Expected,
 }

@@ -11,6 +11,7 @@ mod role;
 mod time;
 
 pub(crate) use checkpoints::LongEntries;
+pub(crate) use execution::Execution;
 pub(crate) use peers::Follower;
 pub(crate) use progress::Stall;
 

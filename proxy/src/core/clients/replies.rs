@@ -167,10 +167,18 @@ impl Client {
         }
     }
 
-    /// The latest of these replies that is still out.
-    pub(crate) fn last_unanswered(&self, numbers: [Option<u32>; 2]) -> Option<u32> {
-        let out = numbers.into_iter().flatten().filter(|number| !self.is_answered(*number));
-        out.max_by_key(|number| number.wrapping_sub(self.first_reply))
+    /// The reply that a push has to wait for, if any: that of the request which has caused it, or `floor`. A later reply
+    /// that is ready does for `floor`, and must not be overtaken.
+    pub(crate) fn awaited_by_push(&self, cause: Option<u32>, floor: Option<u32>) -> Option<u32> {
+        let offset = |number: &u32| number.wrapping_sub(self.first_reply) as usize;
+        let ready = offset(&self.last_ready);
+        let has_ready = matches!(self.replies.get(ready), Some(Item::Ready(_)));
+        let floor = floor.filter(|floor| !has_ready || offset(floor) > ready);
+        cause
+            .into_iter()
+            .chain(floor)
+            .filter(|number| !self.is_answered(*number))
+            .max_by_key(offset)
     }
 
     /// What [`Client::push_after`] left for a reply.

@@ -225,7 +225,7 @@ impl WorkerCore {
         };
         let client = self.clients.of_generation(index, generation);
         if let Some(client) = client.filter(|client| client.tracking.is_some()) {
-            client.tracked_reply = client.last_unanswered([Some(reply), client.tracked_reply]);
+            client.tracked_reply = client.awaited_by_push(Some(reply), client.tracked_reply);
             self.remember_keys(keys, index, generation);
         }
     }
@@ -429,7 +429,7 @@ impl WorkerCore {
             keys.iter().for_each(|key| encode::bulk(&mut out, key));
         }
         let own = writer.filter(|asker| asker.client == target).map(|asker| asker.reply);
-        let backlog = match client.last_unanswered([own, client.tracked_reply]) {
+        let backlog = match client.awaited_by_push(own, client.tracked_reply) {
             Some(reply) => client.push_after(reply, &out),
             None => client.push(&out),
         };

@@ -273,7 +273,11 @@ fn a_pause_ends_with_a_retirement() {
     let mut world = World::new(1);
     let admin = world.client();
     ask(&mut world, admin, "CLIENT PAUSE 99999999");
-    let own = v1::ProxyInfo { id: 7, workers: vec![world.core.worker().0], ..Default::default() };
+    let own = v1::ProxyInfo {
+        id: 7,
+        workers: vec![world.core.worker().number().0],
+        ..Default::default()
+    };
     for (proxies, is_paused) in [(vec![own.clone()], true), (vec![own], true), (vec![], false)] {
         let topology = v1::Topology { proxies, ..(*world.core.topology).clone() };
         world.core.topology(topology.into(), world.now());

@@ -546,7 +546,7 @@ fn an_expired_session_is_renewed() {
     let now = world.now();
     world.core.new_session(WorkerId(10), now);
     world.pass(600, &[0]);
-    assert_eq!(world.core.worker(), WorkerId(10));
+    assert_eq!(world.core.worker().number(), WorkerId(10));
     world.connect(0);
     // The first was refused at its only sending, so it did not run and is sent again; what became of the second is not
     // known.
@@ -608,7 +608,10 @@ fn a_blocked_command_is_asked_again_when_its_session_ends() {
     world.pass(600, &[0]);
     world.connect(0);
     let again = world.received_one(0);
-    assert_eq!((again.text().as_str(), again.header().worker), ("BLPOP q 0", WorkerId(10)));
+    assert_eq!(
+        (again.text().as_str(), again.header().worker.number()),
+        ("BLPOP q 0", WorkerId(10))
+    );
     world.reply(0, &again, "*2\r\n$1\r\nq\r\n$1\r\nx\r\n");
     assert_eq!(world.told(client), "*2\r\n$1\r\nq\r\n$1\r\nx\r\n");
 }

@@ -772,7 +772,7 @@ impl WorkerCore {
             let withheld =
                 own.is_none().then(|| client.withheld.add_message(place, bytes)).flatten();
             let backlog = withheld.unwrap_or_else(|| {
-                match client.last_unanswered([own, client.script_reply]) {
+                match client.awaited_by_push(own, client.script_reply) {
                     Some(reply) => client.push_after(reply, bytes),
                     None => client.push(bytes),
                 }
