@@ -240,3 +240,18 @@ fn a_payload_counts_once() {
     client.room = Some(3 << 19);
     assert_eq!(client.words(&[b"RESTORE", b"k", b"0", &payload]), "+OK\r\n");
 }
+
+#[test]
+fn a_payload_that_would_not_fit_is_not_unpacked() {
+    let mut set = crate::types::set::Set::new();
+    for number in 100_000..400_000 {
+        set.add(number.to_string().as_bytes(), &EngineLimits::REDIS);
+    }
+    // It has 1.5 MB, and is estimated at 9.6 MB: its own length gives it no more room.
+    let payload = crate::rdb::payload::write(crate::types::ValueRef::Set(&set), 0, false);
+    let mut client = Client { room: Some(8_000_000), ..Client::new() };
+    let peak = heap::peak_of(|| {
+        assert!(client.words(&[b"RESTORE", b"k", b"0", &payload]).starts_with("-OOM"))
+    });
+    assert!(peak < 8_000_000, "{peak}");
+}
