@@ -301,6 +301,7 @@ fn check_growth(key: Key, seen: &[Seen<'_>], stale_allowed: bool, found: &mut Vi
     let mut by_invocation: Vec<&Seen<'_>> = seen.iter().collect();
     by_invocation.sort_by_key(|s| (s.op.invoked, s.order));
     let mut returned = by_return.into_iter().peekable();
+    let all = seen;
     let mut floor = 0;
     let mut own: BTreeMap<(usize, u64), u64> = BTreeMap::new();
     for seen in by_invocation {
@@ -310,7 +311,11 @@ fn check_growth(key: Key, seen: &[Seen<'_>], stale_allowed: bool, found: &mut Vi
         let mine = own.entry((seen.op.client, seen.op.session)).or_default();
         let least = floor.max(*mine) + u64::from(seen.writes);
         if seen.size < least && (seen.writes || !stale_allowed) {
-            let text = format!("{key:?}: {:?} saw {}, before it {}", seen.op, seen.size, least);
+            let is_cause =
+                |it: &&Seen<'_>| it.order < seen.order && it.size + u64::from(seen.writes) == least;
+            let cause = all.iter().find(is_cause).map(|it| it.op);
+            let text =
+                format!("{key:?}: {:?} saw {}, before it {least}: {cause:?}", seen.op, seen.size);
             let invariant = match (seen.writes, seen.size <= floor) {
                 (true, true) => "writes are ordered",
                 (true, false) => "a client's writes keep their order",
