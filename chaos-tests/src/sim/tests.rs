@@ -180,7 +180,7 @@ fn a_write_that_a_loss_of_power_took_may_publish_again() {
     assert_eq!(run_caught(&Plan { faults, ..plan }, false).violation, None);
 }
 
-/// The first copy is back earlier.
+/// The first copy is back earlier. A hand-over also refuses a read that is held behind its client's write.
 #[test]
 fn power_may_fail_while_a_second_copy_gets_its_vote() {
     assert_eq!(run_caught(&PlanKind::Rules.plan(39_011_970), false).violation, None);

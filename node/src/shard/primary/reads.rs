@@ -63,7 +63,7 @@ pub(crate) struct Reads {
     time_stands: bool,
     /// A message waits for [`Condition::Room`], and all later ones behind it.
     messages_wait: bool,
-    /// Workers with a dirty read, and the commit that its answer waits for. If that never comes the read is repeated,
+    /// Workers with a held read, and the commit that its answer waits for. If that never comes the read is repeated,
     /// and would see a later state than the reads that its client has sent behind it. So those wait too.
     dirty: Vec<(WorkerId, Ticket)>,
     /// What messages have taken in this turn.
@@ -359,6 +359,14 @@ impl Executor {
             self.replies.note_held_read(worker, read.tag);
             if read.op == ReadOp::Publish {
                 self.pipeline.messages_until = self.pipeline.messages_until.max(ticket.index);
+            } else if !self
+                .reads
+                .dirty
+                .iter()
+                .any(|(of, it)| *of == worker && it.term == ticket.term && it.index >= ticket.index)
+            {
+                self.reads.dirty.retain(|(of, _)| *of != worker);
+                self.reads.dirty.push((worker, ticket));
             }
         }
         self.replies.hold(None);
@@ -387,8 +395,7 @@ impl Executor {
     /// Moves the answer that begins at `start` of a worker's output behind the newest commit. Returns where it begins then.
     fn hold_dirty_answer(&mut self, worker: WorkerId, start: usize) -> usize {
         let Some(newest) = self.pipeline.newest() else { return start };
-        self.reads.dirty.retain(|(of, _)| *of != worker);
-        self.reads.dirty.push((worker, newest));
+
         if self.replies.holding() == Some(newest) {
             return start;
         }
