@@ -124,8 +124,12 @@ pub(crate) fn shown(value: &Value) -> String {
 /// As Redis 7.2 does; 7.0, which the comparisons use, passes 17 digits.
 #[test]
 fn fractions_reach_commands_with_their_shortest_digits() {
-    let script = "redis.call('set', 'k', 4.3) return redis.call('get', 'k')";
-    assert_eq!(Logged::new().text(script), "4.3");
+    for (number, text) in
+        [("4.3", "4.3"), ("1/3", "0.3333333333333333"), ("2^63", "9223372036854776000")]
+    {
+        let script = format!("redis.call('set', 'k', {number}) return redis.call('get', 'k')");
+        assert_eq!(Logged::new().text(&script), text);
+    }
 }
 
 #[test]

@@ -553,7 +553,7 @@ fn an_expired_session_is_renewed() {
     let again = world.received(0);
     assert_eq!(texts(&again), ["INCR a", "INCR c"]);
     for request in &again {
-        assert_eq!((request.header().worker, request.seq()), (WorkerId(10), 1));
+        assert_eq!((request.header().worker.number(), request.seq()), (WorkerId(10), 1));
         world.reply(0, request, ":1\r\n");
     }
     assert_eq!(world.told(client), format!(":1\r\n-{OUTCOME_UNKNOWN}\r\n:1\r\n"));
