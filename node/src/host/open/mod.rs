@@ -393,7 +393,8 @@ pub(crate) fn open(
     tune: fn(&mut ReplicaConfig),
 ) -> Result<Opened, OpenError> {
     let (shard, raft_id) = (what.shard(), what.raft_id());
-    let engine_config = engine_config_of(&node.cluster_id, what);
+    let engine_config =
+        EngineConfig { level_max: node.level, ..engine_config_of(&node.cluster_id, what) };
     let recorded = disk.load_log(shard)?.0.map(|stored| stored.checkpoint.index);
     disk.tidy(shard, recorded)?;
     restore_if_due(node, disk, what)
