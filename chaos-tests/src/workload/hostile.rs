@@ -24,7 +24,7 @@ fn script(body: &str) -> Words {
 impl Client {
     /// One way after the other, each on a connection that is then dropped.
     pub(super) async fn be_hostile(mut self) -> Recording {
-        let ways = [unread, endless, greedy, nested, crowded];
+        let ways = [unread, slow, greedy, nested, crowded];
         for way in ways.iter().cycle() {
             if !self.connect().await {
                 break;
@@ -48,11 +48,11 @@ fn unread() -> Vec<Words> {
     std::iter::once(set).chain((0..2000).map(|_| words("GET hostile:long"))).collect()
 }
 
-/// Scripts that do not end, of somebody who has left.
-fn endless() -> Vec<Words> {
+/// Slow scripts of somebody who has left. An endless one would hold its shard until it is killed, as in Redis.
+fn slow() -> Vec<Words> {
     vec![
-        script("while true do end"),
-        script("return string.rep('a', 30000):find(string.rep('a*', 30) .. 'b')"),
+        script("for i = 1, 3e7 do end"),
+        script("return string.rep('a', 100):find(string.rep('a*', 3) .. 'b')"),
     ]
 }
 

@@ -29,7 +29,7 @@ pub(crate) struct LoadArgs {
     /// Clients that do everything; queues and pipelines have their own.
     #[arg(long, default_value_t = 16)]
     clients: u32,
-    /// Clients that do harm: endless scripts, replies that nobody reads, and the like [default: 0; of
+    /// Clients that do harm: slow scripts, replies that nobody reads, and the like [default: 0; of
     /// `local`: 1].
     #[arg(long)]
     hostile: Option<u32>,
