@@ -99,8 +99,7 @@ fn run_script(
 
 fn compile(ctx: &mut Ctx<'_>, sha: &Sha, body: &[u8]) -> CommandResult {
     let (_, source) = shebang::of_script(body).map_err(error)?;
-    execute::compile(ctx, sha, source)
-        .map_err(|text| error(format!("Error compiling script (new function): {text}")))
+    execute::compile(ctx, sha, source).map_err(CommandError::Owned)
 }
 
 fn error(text: String) -> CommandError {

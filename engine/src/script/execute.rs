@@ -71,14 +71,27 @@ pub(super) fn run(ctx: &mut Ctx<'_>, call: &Invocation<'_>, flags: Option<Flags>
     });
 }
 
-/// Compiles a script, or says what is wrong with it.
+/// Compiles a script, or returns the error for its client.
 pub(super) fn compile(ctx: &mut Ctx<'_>, sha: &Sha, source: &[u8]) -> Result<(), String> {
-    let mut outcome = Ok(());
+    let mut error = None;
     with_runner(ctx, false, |ctx, runner, busy| {
-        outcome = runner.vm.compile(&Run::new(ctx.limits.script_memory_max, busy), sha, source);
-        outcome.as_ref().err().and_then(Failure::stop) != Some(Stop::Memory)
+        let memory_max = ctx.limits.script_memory_max;
+        let Err(failure) = runner.vm.compile(&Run::new(memory_max, busy), sha, source) else {
+            return true;
+        };
+        let stop = failure.stop();
+        error = Some(match stop {
+            Some(Stop::Killed) => {
+                text::of(&describe(failure.cause, busy, false, memory_max)).into_owned()
+            }
+            _ => format!(
+                "ERR Error compiling script (new function): {}",
+                compile_error(failure.cause)
+            ),
+        });
+        stop != Some(Stop::Memory)
     });
-    outcome.map_err(|failure| compile_error(failure.cause))
+    error.map_or(Ok(()), Err)
 }
 
 /// The functions that a new library registers, or what is wrong with it.
