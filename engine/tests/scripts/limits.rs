@@ -102,7 +102,7 @@ fn compiling_can_be_killed() {
     let source = format!("while true do {} end", "do break end ".repeat(500_000));
     let load = |engine: &mut Logged| engine.call(&[b"SCRIPT", b"LOAD", source.as_bytes()]);
     let text = stopped_when(|busy| busy.run().is_some(), &mut Logged::new(), kill, load);
-    assert!(text.ends_with("it was stopped"), "{text}");
+    assert!(text.contains("killed by user with SCRIPT KILL"), "{text}");
 }
 
 #[test]
