@@ -11,7 +11,7 @@
 //!  sentinels ══► heartbeat (own thread, own connection)    control: gRPC, metrics, host
 //! ```
 //!
-//! The consensus loop has a thread, but whoever brings it something takes its turn, if nobody is at it (`turns`).
+//! The consensus loop has a thread, but whoever brings it something takes its turn, if nobody is at it (`Turns`).
 //! A large machine has several, each for some of the shards (`loops`), and as many threads for links.
 //!
 //! A write in one breath: the link thread copies the record into its shard's chunk; the consensus
@@ -22,7 +22,6 @@
 //!
 //! | module | job |
 //! | --- | --- |
-//! | `sync` | mailboxes, and turns that any thread may take |
 //! | `memory` | the memory pool and the allocator |
 //! | `hosting` | decides which replicas run here |
 //! | `storage` | the data directory: checkpoints, crash markers, damaged logs |
@@ -53,7 +52,6 @@ mod shared;
 #[cfg(feature = "simulation")]
 pub mod sim;
 mod storage;
-mod sync;
 
 pub use config::Config;
 pub use holdfast_platform::config_file::{ConfigError, Hex};

@@ -3,24 +3,23 @@
 use crate::backup::Backups;
 use crate::config::{Config, sync_policy};
 use crate::host::age::{self, Age, Inquiry};
-use crate::hosting::Hosting;
-use crate::raft::{ConsensusLoop, FromPeers, Shell};
-use crate::server::control::{Handlers, Services, callers_of};
-use crate::shared::cluster_clock::ClusterClock;
-
 use crate::host::gossip;
 use crate::host::old_checkpoints::OldCheckpoints;
 use crate::host::open::DataDisk;
 use crate::host::watchdog;
 use crate::host::{Host, RETAKE_TIMEOUT};
+use crate::hosting::Hosting;
 use crate::link::LinkTable;
 use crate::memory::pool::{Account, Admission, Class};
+use crate::raft::{ConsensusLoop, FromPeers, Shell};
 use crate::server;
+use crate::server::control::{Handlers, Services, callers_of};
 use crate::server::heartbeat;
 use crate::server::metrics;
+use crate::shared::cluster_clock::ClusterClock;
 use crate::shared::loops::Loops;
 use crate::shared::messages::{ShardHandle, ToConsensus, ToExecutor};
-use crate::shared::{NodeShared, Registry, Stop, StopReason};
+use crate::shared::{NodeShared, Registry};
 use crate::storage::damaged_log;
 use crate::storage::data_dir::{DataDir, Identity, IdentityKeeper};
 use crate::storage::marker;
@@ -29,7 +28,6 @@ use anyhow::Context;
 use bytes::Bytes;
 use holdfast_consensus::log::side_record::{SideRecord, boot_id};
 use holdfast_consensus::log::writer::{LogWriter, LogWriterConfig};
-
 use holdfast_consensus::transport::{Transport, TransportConfig};
 use holdfast_platform::door::internal_strangers_max;
 use holdfast_platform::memory;
@@ -37,6 +35,7 @@ use holdfast_platform::mtls::{Mtls, Role, grpc};
 use holdfast_platform::room::{self, Room};
 use holdfast_platform::socket::Listener;
 use holdfast_platform::starts::{self, Start};
+use holdfast_platform::stop::{Stop, StopReason, Supervised};
 use holdfast_platform::{clock, faults, http};
 use holdfast_proto::ids::{LogIndex, NodeId, RaftId, ShardId};
 use holdfast_proto::parameters::ClusterSettings;
@@ -47,7 +46,6 @@ use std::collections::BTreeMap;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::atomic::{AtomicI32, Ordering};
 use std::sync::{Arc, Mutex};
-use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 
@@ -156,7 +154,7 @@ pub struct Node {
     sentinels: Option<SentinelClient>,
     /// Keeps the lock.
     data: Arc<DataDir>,
-    threads: Vec<JoinHandle<()>>,
+    threads: Supervised,
 }
 
 impl Node {
@@ -189,7 +187,7 @@ impl Node {
         room.find_log(&data.raft_dir());
         let remounted = holdfast_platform::mounts::has_changed(&data.raft_dir(), &boot_id()?);
         marker::judge_folders(data.shard_dirs(), remounted);
-        let stop = Stop::new();
+        let stop = Stop::default();
         let clock = ClusterClock::default();
         let joining = Joining {
             config: &config,
@@ -242,7 +240,7 @@ impl Node {
             control.spawn(age::run(Arc::clone(&shared), age, inquiry));
         }
         let backups = Arc::new(Backups::new(config.backup, config.secret_file.as_deref()));
-        let threads = Vec::new();
+        let threads = Supervised::new(shared.stop.clone());
         let starter = Starter { start, shared, backups, data, control, bound, threads };
         starter.start(cluster, log, stored)
     }
@@ -261,22 +259,7 @@ impl Node {
 
     /// Until SIGTERM, SIGINT, or a reason of this node's own.
     pub fn wait_for_signal(&self) {
-        let stop = self.shared.stop.clone();
-        self.control.block_on(async {
-            use tokio::signal::unix::{SignalKind, signal};
-            let (Ok(mut term), Ok(mut int)) =
-                (signal(SignalKind::terminate()), signal(SignalKind::interrupt()))
-            else {
-                return stop.fatal("signal handlers cannot be set");
-            };
-            // Nothing is read again, and once taken it does not end the process.
-            let _ = signal(SignalKind::hangup());
-            tokio::select! {
-                _ = term.recv() => {}
-                _ = int.recv() => {}
-                () = stop.stopped() => {}
-            }
-        });
+        self.control.block_on(self.shared.stop.signalled());
     }
 
     /// Ends the node: replicas are closed and the log is flushed. An error says why the node could
@@ -317,11 +300,7 @@ impl Node {
             let _ = control.block_on(farewell);
         }
         shared.consensus.send(ToConsensus::Stop);
-        for thread in threads {
-            if thread.join().is_err() {
-                tracing::error!("a thread ended by a panic");
-            }
-        }
+        threads.join();
         drop(transport);
         // Nobody writes any more.
         log.close();
@@ -536,7 +515,7 @@ struct Starter {
     data: Arc<DataDir>,
     control: tokio::runtime::Runtime,
     bound: Bound,
-    threads: Vec<JoinHandle<()>>,
+    threads: Supervised,
 }
 
 impl Starter {
@@ -552,13 +531,13 @@ impl Starter {
         for index in 0..self.shared.consensus.all().len() {
             let shell = Shell::new(&self.shared, Box::new(transport.handle()), events.clone());
             let loops = self.shared.consensus.clone();
-            self.thread("consensus", move || {
+            self.threads.spawn("consensus", move || {
                 loops.all()[index].turns.run(ConsensusLoop::new(shell))
             })?;
         }
         let node = Arc::clone(&self.shared);
         let mut keeper = IdentityKeeper::new(&self.data).context("read the node's identity")?;
-        self.thread("room", move || {
+        self.threads.spawn("room", move || {
             // On a thread of its own: a disk that hangs answers no question about its room either.
             while node.stop.reason().is_none() {
                 let waiting = node.log.stats().queued_bytes();
@@ -658,7 +637,7 @@ impl Starter {
         self.serve_links()?;
         let (node, topology) = (Arc::clone(&self.shared), control.topology.clone());
         let listener = self.bound.heartbeat.try_clone()?;
-        self.local_runtime("heartbeat", move || async move {
+        self.threads.spawn_runtime("heartbeat", move || async move {
             let listener = tokio::net::TcpListener::from_std(listener)?;
             heartbeat::serve(node, topology, listener).await
         })?;
@@ -668,8 +647,7 @@ impl Starter {
         let folder = self.data.path.clone();
         let render = move || {
             let (page, folder) = (metrics::render(&node), folder.clone());
-            let more =
-                tokio::task::spawn_blocking(move || crate::server::footprint::render(&folder));
+            let more = tokio::task::spawn_blocking(move || metrics::render_footprint(&folder));
             async move { page + more.await.unwrap_or_default().as_str() }
         };
         let (node, topology) = (Arc::clone(&self.shared), control.topology.clone());
@@ -705,7 +683,7 @@ impl Starter {
         let mut door = Some((self.bound.link.try_clone()?, threads));
         for arrivals in arrivals {
             let (node, door) = (Arc::clone(&self.shared), door.take());
-            self.local_runtime("link-net", move || async move {
+            self.threads.spawn_runtime("link-net", move || async move {
                 if let Some((listener, threads)) = door {
                     let accept =
                         server::link::accept(Arc::clone(&node), listener.register()?, threads);
@@ -715,49 +693,6 @@ impl Starter {
                 Ok(())
             })?;
         }
-        Ok(())
-    }
-
-    /// A thread with a runtime of its own, which ends when the node stops.
-    fn local_runtime<F, Fut>(&mut self, name: &'static str, serve: F) -> anyhow::Result<()>
-    where
-        F: FnOnce() -> Fut + Send + 'static,
-        Fut: Future<Output = std::io::Result<()>>,
-    {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()
-            .with_context(|| format!("start the runtime of {name}"))?;
-        let stop = self.shared.stop.clone();
-        self.thread(name, move || {
-            let local = tokio::task::LocalSet::new();
-            let served = local.block_on(&runtime, async {
-                tokio::select! {
-                    served = serve() => served,
-                    () = stop.stopped() => Ok(()),
-                }
-            });
-            if let Err(error) = served {
-                stop.fatal(format!("{name}: {error}"));
-            }
-        })
-    }
-
-    /// A thread whose panic ends the process: a node that lacks one is not a node.
-    fn thread(
-        &mut self,
-        name: &'static str,
-        run: impl FnOnce() + Send + 'static,
-    ) -> anyhow::Result<()> {
-        let stop = self.shared.stop.clone();
-        let guarded = move || {
-            let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(run));
-            if result.is_err() {
-                stop.fatal(format!("the {name} thread panicked"));
-            }
-        };
-        let thread = std::thread::Builder::new().name(name.to_owned()).spawn(guarded);
-        self.threads.push(thread.with_context(|| format!("start the {name} thread"))?);
         Ok(())
     }
 }

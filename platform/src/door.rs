@@ -2,12 +2,13 @@
 //! they are, so every port keeps only so many strangers.
 
 use crate::mtls::{Caller, Stream};
+use crate::sync::lock;
 use rustix::process::{Resource, getrlimit};
 use std::collections::VecDeque;
 use std::io;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::Notify;
@@ -187,10 +188,6 @@ impl Connected for Guest {
     fn connect_info(&self) -> Self::ConnectInfo {
         self.stream.caller()
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -5,7 +5,8 @@
 //! [`room`] waits when it is full, [`starts`] tells a process from its predecessors on the same folder; [`tcp`] notices broken paths
 //! between processes, [`mtls`] secures them, [`socket`] shortens them on one machine,
 //! [`tls`] keeps clients' certificates fresh, [`door`] says who may wait at a port and [`handshakes`] what they may cost, [`http`] and [`metrics`] answer Prometheus, [`usage`] is what the process takes and [`memory`] what it may,
-//! [`runtime`] runs its tasks, [`systemd`] hears that it is ready, [`names`] are kept for clients; [`faults`] and [`power`] make all of this fail
+//! [`runtime`] runs its tasks, [`sync`] hands work between its [`threads`], [`stop`] ends it,
+//! [`systemd`] hears that it is ready, [`names`] are kept for clients; [`faults`] and [`power`] make all of this fail
 //! in tests, which find room side by side with [`ports`].
 
 #![forbid(unsafe_code)]
@@ -39,9 +40,12 @@ pub mod runtime;
 mod short_chains;
 pub mod socket;
 pub mod starts;
+pub mod stop;
+pub mod sync;
 pub mod systemd;
 pub mod tcp;
 pub mod text_file;
+pub mod threads;
 pub mod ticks;
 pub mod tls;
 pub mod usage;

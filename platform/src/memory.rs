@@ -87,6 +87,11 @@ pub fn anonymous() -> Option<u64> {
     bytes("/proc/self/status", "RssAnon:")
 }
 
+/// What of this process is in swap.
+pub fn swapped() -> Option<u64> {
+    bytes("/proc/self/status", "VmSwap:")
+}
+
 /// From a line like `VmRSS: 12 kB`.
 fn bytes(file: &str, name: &str) -> Option<u64> {
     let text = fs::read_to_string(file).ok()?;

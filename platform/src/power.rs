@@ -4,12 +4,13 @@
 //! Works only with [`crate::faults`] following a file, which a test has from the start: beside each log
 //! file stands then how much of it is synced.
 
+use crate::sync::lock;
 use std::collections::BTreeMap;
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 static WATCHED: AtomicBool = AtomicBool::new(false);
 static BOOT_ID: Mutex<Option<String>> = Mutex::new(None);
@@ -96,10 +97,6 @@ fn cut_back(path: &Path) -> io::Result<()> {
         file.set_len(synced)?;
     }
     Ok(())
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -1,5 +1,8 @@
 //! What this process has used.
 
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+
 /// Zeros where the system does not say.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
@@ -28,6 +31,16 @@ impl Usage {
             resident_bytes: field(21) * rustix::param::page_size() as u64,
         }
     }
+}
+
+/// The size of a directory as `du` counts it. Files that go meanwhile are left out.
+pub fn disk_bytes(directory: &Path) -> u64 {
+    let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
+    let sizes = entries.filter_map(|entry| {
+        let metadata = entry.metadata().ok()?;
+        Some(if metadata.is_dir() { disk_bytes(&entry.path()) } else { metadata.blocks() * 512 })
+    });
+    sizes.sum()
 }
 
 #[cfg(test)]

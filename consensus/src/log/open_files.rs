@@ -3,12 +3,13 @@
 //! To who looks for room they may look like files of messages. The process would go on writing into what has no name any
 //! more, and all of it would be gone at its end. Until then it can still read them.
 
+use holdfast_platform::sync::lock;
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 
 use holdfast_platform::{durable, random, room};
 use raft_engine::env::{DefaultFileSystem, FileSystem, Handle as _, Permission};
@@ -145,8 +146,4 @@ impl OpenFiles {
             }
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -14,7 +14,6 @@ use crate::shared::NodeShared;
 use crate::shared::messages::{HostEvent, ShardHandle, ToExecutor};
 use crate::storage::checkpoint_disk::CheckpointEvent;
 use crate::storage::checkpoint_files::{self, CheckedReader};
-use crate::sync::lock::lock;
 use anyhow::{Context, bail, ensure};
 use holdfast_backup::manifest::{self, FORMAT, Manifest, ShardPart};
 use holdfast_backup::retention::{self, Keep};
@@ -24,6 +23,7 @@ use holdfast_backup::{
 use holdfast_consensus::log::writer::LogWriterHandle;
 use holdfast_engine::CheckpointSummary;
 use holdfast_platform::config_file::to_hex;
+use holdfast_platform::sync::lock;
 use holdfast_platform::{clock, random};
 use holdfast_proto::ids::{LogIndex, ShardId, Term};
 use holdfast_proto::v1;

@@ -7,10 +7,10 @@
 //! others serve; where they are all that is left, an operator may have their shards go on from them.
 
 use crate::shared::NodeShared;
-use crate::sync::lock::lock;
 use holdfast_platform::beats::Alarm;
 use holdfast_platform::durable;
 use holdfast_platform::starts::{self, Start};
+use holdfast_platform::sync::lock;
 use holdfast_proto::ids::RaftId;
 use holdfast_proto::sentinel_client::{ClientError, SentinelClient};
 use holdfast_proto::v1;

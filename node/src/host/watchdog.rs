@@ -9,9 +9,9 @@
 
 use crate::shared::NodeShared;
 use crate::shared::replica::{LOOKS_UNTIL_HUNG, ShardShared};
-use crate::sync::threads::{processor_time, this_thread};
 use holdfast_platform::beats::Beats;
 use holdfast_platform::faults;
+use holdfast_platform::threads::{processor_time, this_thread};
 use holdfast_proto::ids::ShardId;
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -5,7 +5,7 @@
 
 use super::parcel::Parcel;
 use super::{KEPT_BYTES_MAX, Link};
-use crate::sync::lock::lock;
+use holdfast_platform::sync::lock;
 use holdfast_proto::frame::{AnswerStatus, Response};
 use holdfast_proto::ids::{LogIndex, Term};
 use std::collections::VecDeque;

@@ -10,21 +10,20 @@ mod replies;
 pub(crate) mod subscribers;
 mod unasked;
 
-pub(crate) use commit_queue::{CommitQueue, Ticket};
-pub(crate) use parcel::SharedMessage;
-pub(crate) use replies::{
-    Replies, TOO_LONG, abandon_answer, begin_answer, finish_answer, not_primary_payload,
-};
-
 use crate::link::subscribers::Subscribers;
 use crate::memory::waiting_bytes_max;
-use crate::sync::lock::lock;
+pub(crate) use commit_queue::{CommitQueue, Ticket};
 use holdfast_platform::faults::{self, Point};
 use holdfast_platform::mtls::WriteHalf;
+use holdfast_platform::sync::lock;
 use holdfast_proto::frame::Response;
 use holdfast_proto::ids::WorkerId;
 use holdfast_proto::topology::Founding;
 use parcel::Parcel;
+pub(crate) use parcel::SharedMessage;
+pub(crate) use replies::{
+    Replies, TOO_LONG, abandon_answer, begin_answer, finish_answer, not_primary_payload,
+};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};

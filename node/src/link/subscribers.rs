@@ -2,8 +2,8 @@
 //! with the link. Nothing of this is replicated; every node knows every worker's subscriptions,
 //! so that a new primary delivers from its first moment on.
 
-use crate::sync::lock::{lock, read, write};
 use holdfast_platform::names::prefixes_of;
+use holdfast_platform::sync::{lock, read, write};
 use holdfast_proto::frame::FrameError;
 use holdfast_proto::frame::push::{Registration, Topic};
 use holdfast_proto::glob;

@@ -12,17 +12,16 @@ mod tops;
 pub(crate) mod transient;
 
 pub use allocator::Allocator;
+use holdfast_platform::memory::Pool;
+use holdfast_platform::sync::lock;
+use holdfast_platform::{clock, random};
 pub(crate) use long_writes::{LONG_WRITE_BYTES, Refusal};
+use long_writes::{Left, LongWrites, WriteName};
+use pressure::{Level, Pressure};
 pub(crate) use pressure::{
     Waste, growth_bytes_max, left_beside, limit_bytes, nearness, note_repacked, waiting_bytes_max,
     waste,
 };
-
-use crate::sync::lock::lock;
-use holdfast_platform::memory::Pool;
-use holdfast_platform::{clock, random};
-use long_writes::{Left, LongWrites, WriteName};
-use pressure::{Level, Pressure};
 use std::sync::{LazyLock, Mutex, OnceLock};
 use std::time::Duration;
 

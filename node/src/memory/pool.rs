@@ -5,8 +5,8 @@
 //!
 //! Each class is guaranteed a minimum, and may borrow a third of what the others leave.
 
-use crate::sync::lock::lock;
 use holdfast_platform::clock;
+use holdfast_platform::sync::lock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

@@ -5,7 +5,7 @@
 
 #![allow(unsafe_code)]
 
-use crate::sync::lock::lock;
+use holdfast_platform::sync::lock;
 use std::cell::Cell;
 use std::sync::Mutex;
 

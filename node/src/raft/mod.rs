@@ -4,7 +4,7 @@
 //! links brought as one entry per shard, tick if it is time, then carry out each replica's outputs
 //! in their order of duties. Nothing in a turn waits for a disk or a socket: a write of the log is done in it
 //! only where it is a copy into the system's memory. Turns are taken by whoever brings something
-//! ([`crate::sync::turns`]).
+//! ([`holdfast_platform::sync::Turns`]).
 
 mod apply_lag;
 mod catch_up;
@@ -22,10 +22,10 @@ use crate::link::Replies;
 use crate::shared::NodeShared;
 use crate::shared::loops::Told;
 use crate::shared::messages::{HostEvent, ToConsensus};
-use crate::sync::turns::Turn;
 use holdfast_consensus::log::writer::LogWriterHandle;
 use holdfast_consensus::transport::{TransportEvents, TransportHandle};
 use holdfast_consensus::{LogWrite, Outputs};
+use holdfast_platform::sync::Turn;
 use holdfast_platform::ticks::{BEAT, Ticks};
 use holdfast_platform::{clock, faults};
 use holdfast_proto::ids::{NodeId, RaftId, ShardId, Term};

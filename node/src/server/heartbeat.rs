@@ -7,7 +7,6 @@
 use crate::config::sync_policy;
 use crate::server::control::follows_others;
 use crate::shared::NodeShared;
-use crate::sync::lock::lock;
 use anyhow::Context;
 use bytes::BytesMut;
 use holdfast_platform::beats::Beats;
@@ -15,6 +14,7 @@ use holdfast_platform::clock;
 use holdfast_platform::config_file::same_secret;
 use holdfast_platform::door::{Stranger, Strangers, internal_strangers_max};
 use holdfast_platform::mtls::{Role, Stream};
+use holdfast_platform::sync::lock;
 use holdfast_proto::topology::Founding;
 use holdfast_proto::v1;
 use prost::Message;

@@ -4,6 +4,8 @@ use crate::shared::NodeShared;
 use crate::shared::replica::ShardShared;
 use holdfast_platform::metrics::MetricType::{self, COUNTER, GAUGE};
 use holdfast_platform::metrics::Page;
+use holdfast_platform::{memory, usage};
+use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// What is read of one replica for one metric.
@@ -84,6 +86,17 @@ pub(crate) fn render(node: &NodeShared) -> String {
         lag.of(&[("shard", &shard), ("node", &follower.node.0)], follower.lag.as_secs_f64());
     }
     write_process(&mut page, node);
+    page.finish()
+}
+
+/// What the node takes on its machine's disks. Reads directories, so it may block.
+pub(crate) fn render_footprint(data_dir: &Path) -> String {
+    let mut page = Page::default();
+    page.gauge("holdfast_disk_used_bytes", "Size of the data directory.")
+        .is(usage::disk_bytes(data_dir));
+    if let Some(bytes) = memory::swapped() {
+        page.gauge("holdfast_swapped_bytes", "Memory of the process that is in swap.").is(bytes);
+    }
     page.finish()
 }
 

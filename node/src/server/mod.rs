@@ -1,7 +1,6 @@
 //! What a node answers on its ports: proxies' links, sentinels' requests and heartbeats, and metrics.
 
 pub(crate) mod control;
-pub(crate) mod footprint;
 pub(crate) mod heartbeat;
 pub(crate) mod link;
 pub(crate) mod metrics;

@@ -50,7 +50,7 @@ impl Executor {
                 continue;
             }
             if alone.is_none() && self.memory.replays_alone(&entry, &self.engine) {
-                alone = Some(crate::sync::lock::lock(&REPLAY));
+                alone = Some(holdfast_platform::sync::lock(&REPLAY));
             }
             let used_before = self.engine.has_garbage().then(|| self.engine.memory_used());
             self.pipeline.recovery = entry.recovery;
@@ -131,7 +131,7 @@ impl Executor {
         };
         if self.shared.marker.is_suspect(entry.index) {
             let (node, marker) = (Arc::clone(&self.node), self.shared.marker.clone());
-            let _alone = crate::sync::lock::lock(&node.suspect);
+            let _alone = holdfast_platform::sync::lock(&node.suspect);
             marker.try_suspect(|| self.apply_entry(entry, skipped));
         } else {
             self.apply_entry(entry, skipped);

@@ -6,11 +6,11 @@
 use super::{DUTY_PERIOD, Executor};
 use crate::shared::attempt::blame_panics_on;
 use crate::shared::messages::ToExecutor;
-use crate::sync::threads::this_thread;
-use crate::sync::turns::{Turn, Turns};
 use holdfast_consensus::Committed;
 use holdfast_engine::{Coming, Records};
 use holdfast_platform::clock;
+use holdfast_platform::sync::{Turn, Turns};
+use holdfast_platform::threads::this_thread;
 use holdfast_proto::frame::{BATCH_HEADER_LEN, ReadOp};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::Ordering;

@@ -3,9 +3,9 @@
 //! The sentinels tell with each heartbeat. Between them, and if none comes any more, time goes on with the
 //! monotonic clock. Until the first one the machine's clock is all there is.
 
-use crate::sync::lock::lock;
 use holdfast_platform::clock;
 use holdfast_platform::clocks::{self, Clocks};
+use holdfast_platform::sync::lock;
 use holdfast_proto::v1;
 use std::collections::BTreeMap;
 use std::sync::Mutex;

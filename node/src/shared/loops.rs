@@ -2,8 +2,8 @@
 //! all that is sent about it keeps its order. Loops share the log, the connections and the clock.
 
 use crate::shared::messages::ToConsensus;
-use crate::sync::mailbox::Mailbox;
-use crate::sync::turns::Turns;
+use holdfast_platform::sync::Mailbox;
+use holdfast_platform::sync::Turns;
 use holdfast_proto::ids::ShardId;
 use holdfast_proto::v1;
 use std::sync::Arc;

@@ -12,11 +12,12 @@ use crate::shared::cluster_clock::ClusterClock;
 use crate::shared::loops::Loops;
 use crate::shared::messages::ShardHandle;
 use crate::storage::checkpoint_disk::CheckpointDisk;
-use crate::sync::lock::lock;
 use holdfast_consensus::log::writer::LogWriterHandle;
 use holdfast_engine::EngineLimits;
 use holdfast_platform::mtls::Mtls;
 use holdfast_platform::room::Room;
+use holdfast_platform::stop::Stop;
+use holdfast_platform::sync::lock;
 use holdfast_proto::ids::{NodeId, RaftId, ShardId};
 use holdfast_proto::v1;
 use std::collections::BTreeMap;
@@ -119,49 +120,5 @@ impl Registry {
     /// Changes whenever a replica comes or goes.
     pub(crate) fn version(&self) -> usize {
         self.version.load(Ordering::Acquire)
-    }
-}
-
-/// Ends the process: by a signal, or for a reason that must be in the log.
-#[derive(Clone)]
-pub(crate) struct Stop(tokio::sync::watch::Sender<Option<StopReason>>);
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum StopReason {
-    /// Asked for: a clean end.
-    Asked,
-    /// Going on would break a promise (a failed fsync): exit code 1.
-    Fatal(String),
-}
-
-impl Stop {
-    pub(crate) fn new() -> Self {
-        Self(tokio::sync::watch::Sender::new(None))
-    }
-
-    /// The first reason counts.
-    pub(crate) fn stop(&self, reason: StopReason) {
-        self.0.send_if_modified(|current| {
-            let first = current.is_none();
-            if first {
-                *current = Some(reason);
-            }
-            first
-        });
-    }
-
-    pub(crate) fn fatal(&self, reason: impl Into<String>) {
-        let reason = reason.into();
-        tracing::error!(%reason, "this node stops");
-        self.stop(StopReason::Fatal(reason));
-    }
-
-    pub(crate) fn reason(&self) -> Option<StopReason> {
-        self.0.borrow().clone()
-    }
-
-    pub(crate) async fn stopped(&self) {
-        // An error would mean that the sender is gone; it is in `self`.
-        let _ = self.0.subscribe().wait_for(Option::is_some).await;
     }
 }

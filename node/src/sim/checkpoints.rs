@@ -5,11 +5,11 @@ use crate::storage::checkpoint_disk::{
 };
 use crate::storage::checkpoint_files::CheckpointFile;
 use crate::storage::marker::{Life, Marker};
-use crate::sync::lock::lock;
 use anyhow::Context;
 use crossbeam_channel::Receiver;
 use holdfast_engine::{Engine, EngineConfig};
 use holdfast_platform::room::Room;
+use holdfast_platform::sync::lock;
 use holdfast_proto::ids::{LogIndex, RaftId, ShardId};
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -1,11 +1,11 @@
 //! A replica's executor in a simulation, which may be slow or meet a poison record.
 
 use crate::shard::Executor;
-use crate::shared::Stop;
 use crate::shared::attempt::QUARANTINE_TIMEOUT;
 use crate::shared::messages::ToExecutor;
 use crate::shared::replica::ShardShared;
-use crate::sync::mailbox::Mailbox;
+use holdfast_platform::stop::Stop;
+use holdfast_platform::sync::Mailbox;
 use holdfast_platform::{clock, faults};
 use holdfast_proto::ids::RaftId;
 use std::sync::Arc;

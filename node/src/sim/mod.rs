@@ -23,13 +23,11 @@ use crate::shard;
 use crate::shared::cluster_clock::ClusterClock;
 use crate::shared::loops::Loops;
 use crate::shared::messages::{HostEvent, ToConsensus, ToExecutor};
-use crate::shared::{NodeShared, Registry, Stop, StopReason};
+use crate::shared::{NodeShared, Registry};
 use crate::storage::checkpoint_disk::CheckpointDisk;
 use crate::storage::checkpoint_disk::CheckpointEvent;
 use crate::storage::damaged_log::stored_replicas;
 use crate::storage::marker::{self, Marker};
-use crate::sync::lock::lock;
-use crate::sync::turns::Turn as _;
 use anyhow::Context;
 use bytes::BytesMut;
 use holdfast_consensus::log::memory::MemoryStore;
@@ -41,6 +39,9 @@ use holdfast_consensus::{
 use holdfast_engine::{CheckpointSummary, Engine, EngineConfig};
 use holdfast_platform::clock;
 use holdfast_platform::mtls::Mtls;
+use holdfast_platform::stop::{Stop, StopReason};
+use holdfast_platform::sync::Turn as _;
+use holdfast_platform::sync::lock;
 use holdfast_proto::frame::whole_frames_len;
 use holdfast_proto::ids::{LogIndex, NodeId, RaftId, ShardId, Term, WorkerId};
 use holdfast_proto::v1;
@@ -312,7 +313,7 @@ impl SimNode {
             persistence: AtomicI32::default(),
             limits: Mutex::default(),
             room: Arc::clone(&start.room),
-            stop: Stop::new(),
+            stop: Stop::default(),
         });
         let (host_events, events) = mpsc::unbounded_channel();
         let outbox = Outbox { node: Arc::clone(&shared), messages: Arc::default() };

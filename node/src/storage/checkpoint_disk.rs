@@ -4,13 +4,13 @@ use crate::storage::checkpoint_files::{self, CheckedReader, CheckpointFile, Writ
 use crate::storage::loads::Loads;
 use crate::storage::marker::{Life, Marker, Saving};
 use crate::storage::trial_load::{self, Contents, Verdict};
-use crate::sync::lock::lock;
 use anyhow::Context;
 use bytes::{Buf as _, Bytes};
 use crossbeam_channel::Receiver;
 use holdfast_engine::{CheckpointSummary, Engine, EngineConfig};
 use holdfast_platform::faults;
 use holdfast_platform::room::Earmark;
+use holdfast_platform::sync::lock;
 use holdfast_proto::ids::{LogIndex, RaftId, ShardId};
 use std::io::Read;
 use std::path::{Path, PathBuf};

@@ -1,12 +1,11 @@
 //! A log that cannot be read is given up as a whole, so that its replicas are replaced. Its files stay in
 //! `raft.damaged-<number>/`: if no other copy has more, a shard goes on from what can be read there (`holdfast recover`).
 
-use crate::sync::lock::lock;
-
 use holdfast_consensus::log::engine::{RaftEngineOptions, RaftEngineStore};
 use holdfast_consensus::log::side_record::{SideRecord, boot_id};
 use holdfast_consensus::{LogError, LogReader, LogStore, StoredState};
 use holdfast_platform::room::Room;
+use holdfast_platform::sync::lock;
 use holdfast_proto::ids::{RaftId, ShardId};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;

@@ -1,8 +1,9 @@
 //! The credentials in use, their renewal, and the connections that rest on them.
 
 use super::credentials::{Credentials, Pem, role_of};
-use super::state::{TlsState, lock};
+use super::state::TlsState;
 use super::{Mode, MtlsConfig, Role, Stream};
+use crate::sync::lock;
 use anyhow::Context as _;
 use std::fmt::Display;
 use std::io;

@@ -1,10 +1,11 @@
 //! The records of one connection after its handshake: bytes in, bytes out. Hot path.
 
+use crate::sync::lock;
 use bytes::{Buf as _, BufMut as _, BytesMut};
 use rustls::pki_types::CertificateDer;
 use std::io::{self, BufRead as _, ErrorKind, Write as _};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::task::Poll;
 use tokio::io::ReadBuf;
 
@@ -79,8 +80,4 @@ impl TlsState {
         }
         Ok(lock(&self.connection))
     }
-}
-
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -4,9 +4,10 @@
 //! call. Here TLS takes as many system calls as plain TCP for up to [`CHUNK_BYTES`], and none of them under the
 //! lock that reader and writer share.
 
-use super::state::{CHUNK_BYTES, TlsState, lock};
+use super::state::{CHUNK_BYTES, TlsState};
 use super::{Caller, Role};
 use crate::socket::{self, Halves, Reader, Writer};
+use crate::sync::lock;
 use bytes::{Buf as _, BytesMut};
 use std::future::poll_fn;
 use std::io::{self, ErrorKind};

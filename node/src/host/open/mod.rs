@@ -4,26 +4,21 @@ mod keeping;
 pub(crate) mod salvage;
 
 use crate::backup::Backups;
-use crate::memory::pool::{Admission, queue_bytes};
-use crate::storage::checkpoint_disk::load_checkpoint;
-use crate::storage::checkpoint_files::{self};
-
 use crate::backup::restore::{self, NoMemory, Restored};
 use crate::hosting::{OpenError, Opening};
+use crate::memory::pool::{Admission, queue_bytes};
 use crate::raft::{TICK, recovery_of};
 use crate::shard::{self, Executor};
+use crate::shared::NodeShared;
 use crate::shared::messages::{GroupParts, HostEvent, ShardHandle, ToConsensus};
+use crate::shared::replica::{LongEntries, ShardShared};
+use crate::storage::checkpoint_disk::load_checkpoint;
+use crate::storage::checkpoint_files::{self};
 use crate::storage::damaged_log::{self, LogVisitor};
 use crate::storage::data_dir::DataDir;
 use crate::storage::kept::Kept;
 use crate::storage::loads::{Advice, Loads, RESTORING};
 use crate::storage::marker::Life;
-use crate::sync::lock::lock;
-use crate::sync::mailbox::Mailbox;
-
-use crate::shared::NodeShared;
-use crate::shared::replica::{LongEntries, ShardShared};
-use crate::sync::turns::Turns;
 use anyhow::Context;
 use holdfast_consensus::log::side_record::Decision;
 use holdfast_consensus::log::writer::LogWriterHandle;
@@ -32,6 +27,9 @@ use holdfast_consensus::{LogReader, LogWrite, Replica, ReplicaConfig, StoredStat
 use holdfast_engine::{CheckpointSummary, Engine, EngineConfig, LoadError};
 use holdfast_platform::clock;
 use holdfast_platform::config_file::to_hex;
+use holdfast_platform::sync::Mailbox;
+use holdfast_platform::sync::Turns;
+use holdfast_platform::sync::lock;
 use holdfast_proto::frame::BatchHeader;
 use holdfast_proto::ids::{LogIndex, RaftId, ShardId, Term};
 use holdfast_proto::parameters::ClusterSettings;

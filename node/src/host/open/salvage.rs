@@ -3,7 +3,6 @@
 
 use crate::host::open::{ReplicaDisk, engine_config_of, has_run, last_entry_ms};
 use crate::hosting::{self, OpenError, Opening};
-
 use crate::shared::NodeShared;
 use holdfast_consensus::log::{readable_part, visit_after_checkpoint};
 use holdfast_consensus::state::HardState;

@@ -10,10 +10,10 @@ use crate::hosting;
 use crate::link::Ticket;
 use crate::shared::messages::{HostEvent, OrderAsker, RepairMessage, Requests, ToExecutor};
 use crate::shared::records::{InternalRecord, Reservations, answer_chunk, without_commands};
-use crate::sync::lock::lock;
 use bytes::Bytes;
 use holdfast_consensus::ProposeError;
 use holdfast_platform::faults::{self, Point};
+use holdfast_platform::sync::lock;
 use holdfast_proto::frame::{
     AnswerStatus, BATCH_HEADER_LEN, BUSY_FUNCTION, BUSY_SCRIPT, BatchHeader,
 };

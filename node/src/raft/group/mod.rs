@@ -10,7 +10,6 @@ mod stall;
 use super::Shell;
 use super::apply_lag::ApplyLag;
 use super::catch_up::CatchUp;
-
 use super::log_index::EntryCount;
 use super::pacing::Pacing;
 use super::proposal::Pending;

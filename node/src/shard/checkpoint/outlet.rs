@@ -3,10 +3,10 @@
 use crate::memory::pool::queue_bytes;
 use crate::shared::replica::ShardShared;
 use crate::storage::checkpoint_disk::Slice;
-use crate::sync::lock::lock;
 use crossbeam_channel::{Receiver, SendTimeoutError, Sender, bounded};
 use holdfast_engine::CheckpointOutlet;
 use holdfast_platform::clock;
+use holdfast_platform::sync::lock;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 

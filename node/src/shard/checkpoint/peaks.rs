@@ -11,10 +11,10 @@
 use crate::memory::{bytes_touched, limit_bytes};
 use crate::shard::Executor;
 use crate::shared::replica::LongEntries;
-use crate::sync::lock::lock;
 use holdfast_consensus::Committed;
 use holdfast_engine::Engine;
 use holdfast_platform::clock;
+use holdfast_platform::sync::lock;
 use std::thread::{ThreadId, current};
 use std::time::{Duration, Instant};
 

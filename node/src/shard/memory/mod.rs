@@ -13,12 +13,12 @@ use crate::memory::{Waste, growth_bytes_max, nearness};
 use crate::shared::messages::ToConsensus;
 use crate::shared::records::{InternalRecord, may_propose, under_way_from};
 use crate::shared::replica::Execution;
-use crate::sync::lock::lock;
 use admission::Admission;
 use holdfast_consensus::Committed;
 use holdfast_engine::{
     Coming, Engine, EvictPolicy, EvictionConfig, NO_GROWTH, Records, ReplyBounds, Victim,
 };
+use holdfast_platform::sync::lock;
 use holdfast_proto::frame::BATCH_HEADER_LEN;
 use holdfast_proto::ids::LogIndex;
 use holdfast_proto::parameters::ClusterSettings;

@@ -8,9 +8,9 @@ use crate::shared::NodeShared;
 use crate::shared::messages::ToConsensus;
 use crate::shared::records::{InternalRecord, PROPOSAL_TIMEOUT, may_propose, under_way_from};
 use crate::shared::replica::{Follower, ShardShared};
-use crate::sync::lock::lock;
 use holdfast_engine::{EngineLimits, NAMES_BYTES_MAX};
 use holdfast_platform::clock;
+use holdfast_platform::sync::lock;
 use holdfast_proto::frame::{RecordHeader, RecordOp};
 
 use holdfast_proto::ids::LogIndex;

@@ -20,13 +20,13 @@ use crate::memory::{growth_bytes_max, transient};
 use crate::shared::loops::Told;
 use crate::shared::messages::{Requests, ToConsensus, ToExecutor};
 use crate::storage::marker::Position;
-use crate::sync::lock::lock;
 use bytes::Bytes;
 use holdfast_consensus::{Committed, EntryKind};
 use holdfast_engine::{
     Allowance, Engine, Execution, Lookahead, MoveError, Records, may_run_script, replay,
 };
 use holdfast_platform::clock;
+use holdfast_platform::sync::lock;
 use holdfast_proto::frame::{BATCH_HEADER_LEN, BatchHeader, RecordHeader, flags};
 use holdfast_proto::ids::{LogIndex, WorkerId};
 use std::collections::VecDeque;

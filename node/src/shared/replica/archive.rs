@@ -1,8 +1,8 @@
 //! How far a replica's log is archived, and how the next piece is to be stored.
 
-use crate::sync::lock::lock;
 use holdfast_backup::FolderId;
 use holdfast_backup::archive::PIECE_BYTES;
+use holdfast_platform::sync::lock;
 use holdfast_proto::ids::LogIndex;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,6 +1,6 @@
 //! Why a primary's links refuse writes, or mark them for the engine to refuse.
 
-use crate::sync::lock::lock;
+use holdfast_platform::sync::lock;
 use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};

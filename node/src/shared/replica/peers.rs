@@ -1,6 +1,6 @@
 //! What the consensus loop knows of the other replicas.
 
-use crate::sync::lock::lock;
+use holdfast_platform::sync::lock;
 use holdfast_proto::ids::{LogIndex, NodeId, RaftId};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64};

@@ -1,8 +1,8 @@
 //! How far the executor has applied the log, and what keeps it from going on.
 
 use crate::storage::marker::Position;
-use crate::sync::lock::lock;
 use bytes::Bytes;
+use holdfast_platform::sync::lock;
 use holdfast_proto::ids::LogIndex;
 use holdfast_proto::v1;
 use std::sync::Mutex;

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 /// The number under which the kernel tells of the calling thread; 0: this system does not.
-pub(crate) fn this_thread() -> u32 {
+#[inline]
+pub fn this_thread() -> u32 {
     fn ask() -> Option<u32> {
         std::fs::read_link("/proc/thread-self").ok()?.file_name()?.to_str()?.parse().ok()
     }
@@ -11,7 +12,8 @@ pub(crate) fn this_thread() -> u32 {
     NUMBER.with(|number| *number)
 }
 
-pub(crate) fn processor_time(thread: u32) -> Option<Duration> {
+/// What a thread has used so far, if the kernel tells.
+pub fn processor_time(thread: u32) -> Option<Duration> {
     let exact = || of_thread(thread, "schedstat")?.split(' ').next()?.parse().ok();
     // A kernel that keeps no such statistics has no such file, or zeros in it.
     exact().filter(|ns| *ns > 0).map(Duration::from_nanos).or_else(|| coarse_time(thread))

@@ -5,8 +5,8 @@
 //! at it: that one looks again before it leaves. The loop's own thread does what is due with time, what others
 //! sent without helping, and what is too much for helpers.
 
-use crate::sync::mailbox::Mailbox;
-use holdfast_platform::clock;
+use super::Mailbox;
+use crate::clock;
 use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
@@ -16,7 +16,7 @@ const HELP_TURNS_MAX: usize = 3;
 /// The same deadline comes out so differently when it is worked out from two clocks.
 const JITTER: Duration = Duration::from_micros(50);
 
-pub(crate) trait Turn: Send {
+pub trait Turn: Send {
     type Input: Send;
 
     /// Handles what came, leaving `inputs` empty, and does what is due. True: that was the last turn.
@@ -36,7 +36,7 @@ pub(crate) trait Turn: Send {
     fn deadline(&self) -> Instant;
 }
 
-pub(crate) struct Turns<I: Send> {
+pub struct Turns<I: Send> {
     inbox: Mailbox<I>,
     /// Empty before the loop begins, and when it is over.
     seat: Mutex<Option<Seat<I>>>,
@@ -52,12 +52,12 @@ struct Seat<I: Send> {
 
 impl<I: Send> Turns<I> {
     /// Of a loop that is told things through `inbox`.
-    pub(crate) fn new(inbox: Mailbox<I>) -> Self {
+    pub fn new(inbox: Mailbox<I>) -> Self {
         Self { inbox, seat: Mutex::new(None) }
     }
 
     /// Runs the loop until its last turn. The calling thread is its own.
-    pub(crate) fn run(&self, worker: impl Turn<Input = I> + 'static) {
+    pub fn run(&self, worker: impl Turn<Input = I> + 'static) {
         let worker = Box::new(worker);
         let thread_sleeps_until = worker.deadline();
         *self.seat() = Some(Seat { worker, inputs: Vec::new(), thread_sleeps_until });
@@ -76,13 +76,13 @@ impl<I: Send> Turns<I> {
     }
 
     /// After the last turn: see [`Mailbox::close`].
-    pub(crate) fn close(&self) {
+    pub fn close(&self) {
         self.inbox.close();
     }
 
     /// Has what was sent quietly handled, on this thread if nobody else is at it. A turn may help another
     /// loop, but not its own.
-    pub(crate) fn help(&self) {
+    pub fn help(&self) {
         for _ in 0..HELP_TURNS_MAX {
             // Whoever has the seat looks again after having left it. (A turn that panicked leaves it for ever: the
             // loop's own thread ends the process then.)

@@ -7,7 +7,7 @@
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
-pub(crate) struct Mailbox<T>(Arc<Shared<T>>);
+pub struct Mailbox<T>(Arc<Shared<T>>);
 
 struct Shared<T> {
     state: Mutex<State<T>>,
@@ -28,14 +28,20 @@ impl<T> Clone for Mailbox<T> {
     }
 }
 
+impl<T> Default for Mailbox<T> {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
 impl<T> Mailbox<T> {
-    pub(crate) fn new() -> Self {
+    pub fn new() -> Self {
         let state =
             Mutex::new(State { items: Vec::new(), asleep: false, called: false, closed: false });
         Self(Arc::new(Shared { state, filled: Condvar::new() }))
     }
 
-    pub(crate) fn send(&self, item: T) {
+    pub fn send(&self, item: T) {
         let mut state = self.lock();
         if !state.closed {
             state.items.push(item);
@@ -45,7 +51,7 @@ impl<T> Mailbox<T> {
 
     /// Sends without waking: the receiver finds it the next time it looks, which it does at least
     /// once per timer period.
-    pub(crate) fn send_quietly(&self, item: T) {
+    pub fn send_quietly(&self, item: T) {
         let mut state = self.lock();
         if !state.closed {
             state.items.push(item);
@@ -53,7 +59,7 @@ impl<T> Mailbox<T> {
     }
 
     /// The receiver is gone. What waits or still comes is dropped, so that nobody waits for an answer to it.
-    pub(crate) fn close(&self) {
+    pub fn close(&self) {
         let mut state = self.lock();
         state.closed = true;
         let items = std::mem::take(&mut state.items);
@@ -63,14 +69,14 @@ impl<T> Mailbox<T> {
     }
 
     /// Wakes the receiver for what was sent quietly, or to have it look at its deadline again.
-    pub(crate) fn call(&self) {
+    pub fn call(&self) {
         let mut state = self.lock();
         state.called = true;
         self.wake(state);
     }
 
     /// Sleeps until something waits or the receiver is called, and no longer than until `deadline`.
-    pub(crate) fn wait(&self, deadline: Instant) {
+    pub(super) fn wait(&self, deadline: Instant) {
         let mut state = self.lock();
         while state.items.is_empty() && !state.called {
             state.asleep = true;
@@ -85,12 +91,12 @@ impl<T> Mailbox<T> {
     }
 
     /// Takes what waits, in order, into `out`, which must be empty, without sleeping.
-    pub(crate) fn take(&self, out: &mut Vec<T>) {
+    pub fn take(&self, out: &mut Vec<T>) {
         self.take_if(out, |_| true);
     }
 
     /// The same if all that waits is `wanted`; says whether it was.
-    pub(crate) fn take_if(&self, out: &mut Vec<T>, wanted: impl FnOnce(&[T]) -> bool) -> bool {
+    pub(super) fn take_if(&self, out: &mut Vec<T>, wanted: impl FnOnce(&[T]) -> bool) -> bool {
         debug_assert!(out.is_empty(), "the last batch was not handled");
         let items = &mut self.lock().items;
         let wanted = wanted(items);
@@ -101,17 +107,17 @@ impl<T> Mailbox<T> {
     }
 
     /// Takes some items out, which their receiver will then never see.
-    pub(crate) fn extract(&self, mut wanted: impl FnMut(&T) -> bool) -> Vec<T> {
+    pub fn extract(&self, mut wanted: impl FnMut(&T) -> bool) -> Vec<T> {
         self.lock().items.extract_if(.., |item| wanted(item)).collect()
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.lock().items.is_empty()
     }
 
     /// The receiver sleeps.
     #[cfg(test)]
-    pub(crate) fn is_awaited(&self) -> bool {
+    pub(super) fn is_awaited(&self) -> bool {
         self.lock().asleep
     }
 
@@ -124,7 +130,7 @@ impl<T> Mailbox<T> {
     }
 
     fn lock(&self) -> MutexGuard<'_, State<T>> {
-        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
+        super::lock(&self.0.state)
     }
 }
 
