@@ -2,7 +2,7 @@
 
 use crate::log_output::LogOutput;
 use anyhow::Context;
-use holdfast_node::Heap;
+use holdfast_memory::Heap;
 use holdfast_platform::config_file::ConfigFile as _;
 use holdfast_platform::{bridge, log_filter};
 use std::path::PathBuf;
@@ -11,7 +11,7 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{EnvFilter, reload};
 
 #[global_allocator]
-static ALLOCATOR: holdfast_node::Allocator = holdfast_node::Allocator::new();
+static ALLOCATOR: holdfast_memory::Allocator = holdfast_memory::Allocator::new();
 
 /// What each process is started with.
 #[derive(clap::Args)]
@@ -48,7 +48,8 @@ impl DaemonArgs {
                 .context("follow the parent process")?;
         }
         raise_file_limit();
-        holdfast_node::tune_allocator(&ALLOCATOR, heap).context("start the allocator's thread")?;
+        holdfast_memory::tune_allocator(&ALLOCATOR, heap)
+            .context("start the allocator's thread")?;
         let directives = self.log.as_deref().unwrap_or(log_level);
         let filter = EnvFilter::try_new(directives).with_context(|| format!("log {directives}"))?;
         let output = LogOutput::start(std::io::stderr()).context("start the thread that logs")?;

@@ -22,7 +22,6 @@
 //!
 //! | module | job |
 //! | --- | --- |
-//! | `memory` | the memory pool and the allocator |
 //! | `hosting` | decides which replicas run here |
 //! | `storage` | the data directory: checkpoints, crash markers, damaged logs |
 //! | `link` | output to the proxies, and the commit queue that holds it |
@@ -35,15 +34,13 @@
 //! | `server` | links, control requests, heartbeats, metrics |
 //! | `node` | starts and stops all of it |
 
-// Allowed in `storage::page` and in `memory` alone.
-#![deny(unsafe_code)]
+#![forbid(unsafe_code)]
 
 mod backup;
 pub mod config;
 mod host;
 mod hosting;
 mod link;
-mod memory;
 mod node;
 mod raft;
 mod server;
@@ -55,7 +52,6 @@ mod storage;
 
 pub use config::Config;
 pub use holdfast_platform::config_file::{ConfigError, Hex};
-pub use memory::{Allocator, Heap, tune_allocator};
 pub use node::{Bound, Node, Source, run};
 pub use storage::data_dir::DataDirError;
 pub use storage::topology_cache::needs_bridge;

@@ -10,7 +10,6 @@ use crate::host::watchdog;
 use crate::host::{Host, RETAKE_TIMEOUT};
 use crate::hosting::Hosting;
 use crate::link::LinkTable;
-use crate::memory::pool::{Account, Admission, Class};
 use crate::raft::{ConsensusLoop, FromPeers, Shell};
 use crate::server;
 use crate::server::control::{Handlers, Services, callers_of};
@@ -29,6 +28,7 @@ use bytes::Bytes;
 use holdfast_consensus::log::side_record::{SideRecord, boot_id};
 use holdfast_consensus::log::writer::{LogWriter, LogWriterConfig};
 use holdfast_consensus::transport::{Transport, TransportConfig};
+use holdfast_memory::pool::{Account, Admission, Class};
 use holdfast_platform::door::internal_strangers_max;
 use holdfast_platform::memory;
 use holdfast_platform::mtls::{Mtls, Role, grpc};
@@ -207,7 +207,7 @@ impl Node {
         let (log, stored) = open_log(&data, mode, &consensus, &room, has_other_copies)?;
         data.claim_log(&instance)?;
         let memory_bytes = memory::limit().bytes;
-        crate::memory::pool::begin(memory_bytes);
+        holdfast_memory::pool::begin(memory_bytes);
         let shared = Arc::new(NodeShared {
             executing: Account::new(Class::Replies),
             read_budget: holdfast_consensus::ReadBudget::new(
@@ -659,7 +659,8 @@ impl Starter {
         let pages = http::pages(render, waits_for);
         self.control.spawn(http::serve(listener, pages));
         watchdog::start(Arc::clone(&self.shared), &self.control).context("start the watchdog")?;
-        self.control.spawn(crate::host::bursts::run(Arc::clone(&self.shared)));
+        let node = Arc::clone(&self.shared);
+        self.control.spawn(holdfast_memory::trim_after_bursts(move || node.shards.activity()));
         let listener = tokio::net::TcpListener::from_std(self.bound.control.try_clone()?)?;
         let (mtls, services) = (self.shared.mtls.clone(), Services::new(control));
         let limits = grpc::Limits {

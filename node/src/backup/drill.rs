@@ -1,7 +1,7 @@
 //! The weekly proof of a backup, on an order of the sentinels.
 
+use crate::backup::watched_reader::WatchedReader;
 use crate::backup::{Backups, Failure};
-use crate::memory::watched_reader::WatchedReader;
 use crate::shared::NodeShared;
 use anyhow::{Context, ensure};
 use holdfast_backup::drill::{self, Proof};
@@ -81,7 +81,7 @@ fn prove_parts(vault: &Vault, manifest: &Manifest) -> anyhow::Result<()> {
             Proof::TooLarge
         };
         // What this thread has freed serves no other.
-        crate::memory::trim();
+        holdfast_memory::trim();
         if proof != Proof::TooLarge {
             tracing::info!(backup, shard = part.shard, ?proof, "drilled");
         } else {

@@ -8,8 +8,8 @@ pub(crate) mod archive;
 pub(crate) mod drill;
 pub(crate) mod restore;
 pub(crate) mod settings;
+mod watched_reader;
 
-use crate::memory::pool::Admission;
 use crate::shared::NodeShared;
 use crate::shared::messages::{HostEvent, ShardHandle, ToExecutor};
 use crate::storage::checkpoint_disk::CheckpointEvent;
@@ -22,6 +22,7 @@ use holdfast_backup::{
 };
 use holdfast_consensus::log::writer::LogWriterHandle;
 use holdfast_engine::CheckpointSummary;
+use holdfast_memory::pool::Admission;
 use holdfast_platform::config_file::to_hex;
 use holdfast_platform::sync::lock;
 use holdfast_platform::{clock, random};

@@ -1,9 +1,8 @@
 //! A shard whose only copy is gone for good comes back from the store: its last backup, and the log after that.
 //! If that copy has turned up again and nothing has happened since, it comes back from what was kept of it.
 
+use crate::backup::watched_reader::WatchedReader;
 use crate::hosting::Opening;
-use crate::memory;
-use crate::memory::watched_reader::WatchedReader;
 use crate::storage::checkpoint_disk::load_checkpoint;
 use crate::storage::kept::{self, Kept};
 use crate::storage::long_replay::{LongReplay, NotRepacked};
@@ -17,6 +16,7 @@ use holdfast_backup::retention::pin_name;
 use holdfast_backup::seal;
 use holdfast_engine::replay::{Replay, ReplayError};
 use holdfast_engine::{Engine, EngineConfig, LoadError};
+use holdfast_memory as memory;
 use holdfast_platform::memory::Pool;
 use holdfast_proto::ids::{LogIndex, Term};
 use holdfast_proto::parameters::ClusterSettings;

@@ -2,7 +2,6 @@
 //! own, and does what takes them time: fetching checkpoints, telling the sentinels.
 
 pub(crate) mod age;
-pub(crate) mod bursts;
 pub(crate) mod gossip;
 pub(crate) mod old_checkpoints;
 pub(crate) mod open;
@@ -17,8 +16,6 @@ use crate::host::open::salvage;
 use crate::host::open::{Opened, ReplicaDisk};
 use crate::host::replica_thread::ReplicaThread;
 use crate::hosting::{self, Effect, Hosting, OpenError, Opening};
-use crate::memory;
-use crate::memory::pool::Admission;
 use crate::shard::Executor;
 use crate::shared::NodeShared;
 use crate::shared::messages::{HostEvent, RestartAsker, ShardHandle, ToConsensus, ToExecutor};
@@ -32,6 +29,8 @@ use anyhow::Context;
 use holdfast_consensus::StoredState;
 use holdfast_consensus::transport::TransportHandle;
 use holdfast_engine::EngineLimits;
+use holdfast_memory as memory;
+use holdfast_memory::pool::Admission;
 use holdfast_platform::beats::Alarm;
 use holdfast_platform::sync::Turns;
 use holdfast_platform::sync::lock;

@@ -11,8 +11,8 @@ pub(crate) mod subscribers;
 mod unasked;
 
 use crate::link::subscribers::Subscribers;
-use crate::memory::waiting_bytes_max;
 pub(crate) use commit_queue::{CommitQueue, Ticket};
+use holdfast_memory::waiting_bytes_max;
 use holdfast_platform::faults::{self, Point};
 use holdfast_platform::mtls::WriteHalf;
 use holdfast_platform::sync::lock;

@@ -1,7 +1,7 @@
 //! Frames for one link, among which stand long messages that it shares with others.
 
 use super::unasked::{Charge, Ledger, Unasked};
-use crate::memory::pool::Reservation;
+use holdfast_memory::pool::Reservation;
 use std::io;
 use std::sync::Arc;
 

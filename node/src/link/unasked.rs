@@ -2,7 +2,7 @@
 //! see of scripts in the log. Nothing holds it back when a link is slow, and it is not sent again when that is made anew.
 //! So a node counts it, from where an executor gathers it until it is written.
 
-use crate::memory::pool::{Account, Class};
+use holdfast_memory::pool::{Account, Class};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 

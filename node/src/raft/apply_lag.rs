@@ -4,7 +4,7 @@
 //! Each replica may hold a few entries of any length, which is too much where dozens share a small node. So they reserve it in
 //! the memory pool, and keep to their shares while that has no room.
 
-use crate::memory::pool::{Account, Reservation};
+use holdfast_memory::pool::{Account, Reservation};
 use holdfast_proto::ids::LogIndex;
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -136,7 +136,7 @@ impl ApplyLag {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::memory::pool::{Class, Pool};
+    use holdfast_memory::pool::{Class, Pool};
 
     /// Its replicas may hold 64 MiB together.
     fn full_node() -> &'static Pool {

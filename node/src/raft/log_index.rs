@@ -3,7 +3,7 @@
 //!
 //! So while that index is large for its node, the replicas that have more than their share of it shorten their logs.
 
-use crate::memory::pool::Class;
+use holdfast_memory::pool::Class;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 

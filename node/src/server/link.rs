@@ -7,8 +7,6 @@
 //! allocated per request.
 
 use crate::link::{self, Link, Replies};
-use crate::memory::pool::{Account, Class};
-use crate::memory::{LONG_WRITE_BYTES, Refusal, admit_long_write};
 use crate::server::script_kill;
 use crate::shared::NodeShared;
 use crate::shared::loops::Told;
@@ -18,6 +16,8 @@ use crate::shared::records::{
 };
 use anyhow::Context;
 use bytes::{Bytes, BytesMut};
+use holdfast_memory::pool::{Account, Class};
+use holdfast_memory::{LONG_WRITE_BYTES, Refusal, admit_long_write};
 use holdfast_platform::clock;
 use holdfast_platform::config_file::same_secret;
 use holdfast_platform::door::{Stranger, Strangers, internal_strangers_max};
@@ -470,7 +470,8 @@ impl<'a> Reader<'a> {
             && let bytes @ LONG_WRITE_BYTES.. = weight(record)
         {
             let at_followers = stage.handle.shared.peers.followers_memory.load(Ordering::Relaxed);
-            match admit_long_write((header.worker, header.slot, header.seq), bytes, at_followers) {
+            let name = (header.worker.0, header.slot.get(), header.seq);
+            match admit_long_write(name, bytes, at_followers) {
                 Ok(reservation) => copies = Some(reservation),
                 Err(Refusal::Later) => {
                     self.answer(header.tag, AnswerStatus::Busy, &[]);

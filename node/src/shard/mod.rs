@@ -17,8 +17,6 @@ mod running;
 mod statistics;
 
 use crate::link::{self, Replies};
-use crate::memory::BURST_BYTES;
-use crate::memory::{GROWTH_BYTES, grow_ahead, pool, trim};
 use crate::shared::NodeShared;
 use crate::shared::messages::{HostEvent, ToConsensus, ToExecutor};
 use crate::shared::replica::ShardShared;
@@ -26,6 +24,8 @@ use crate::storage::marker::Position;
 use checkpoint::CheckpointJob;
 use holdfast_consensus::Committed;
 use holdfast_engine::{Engine, EngineConfig, Outcomes};
+use holdfast_memory::BURST_BYTES;
+use holdfast_memory::{GROWTH_BYTES, grow_ahead, pool, trim};
 use holdfast_platform::sync::Mailbox;
 use holdfast_platform::{clock, faults};
 use holdfast_proto::frame::{BatchHeader, RecordHeader, RecordOp};

@@ -14,6 +14,7 @@ use crate::shared::messages::ShardHandle;
 use crate::storage::checkpoint_disk::CheckpointDisk;
 use holdfast_consensus::log::writer::LogWriterHandle;
 use holdfast_engine::EngineLimits;
+use holdfast_memory::Activity;
 use holdfast_platform::mtls::Mtls;
 use holdfast_platform::room::Room;
 use holdfast_platform::stop::Stop;
@@ -39,7 +40,7 @@ pub(crate) struct NodeShared {
     /// What the process may use.
     pub(crate) memory_bytes: u64,
     /// What its executors have reserved for the requests that they execute.
-    pub(crate) executing: crate::memory::pool::Account,
+    pub(crate) executing: holdfast_memory::pool::Account,
     pub(crate) read_budget: holdfast_consensus::ReadBudget,
     /// For the sentinels to remember; see [`crate::host::age`].
     pub(crate) folder_age: Mutex<Option<v1::FolderAge>>,
@@ -115,6 +116,16 @@ impl Registry {
     /// The memory that all replicas count as theirs.
     pub(crate) fn used_memory(&self) -> u64 {
         lock(&self.shards).values().map(|it| it.shared.data.used_bytes()).sum()
+    }
+
+    pub(crate) fn activity(&self) -> Activity {
+        let mut sum = Activity::default();
+        for ShardHandle { shared, .. } in lock(&self.shards).values() {
+            sum.written += shared.counters.log_bytes.load(Ordering::Relaxed);
+            sum.reads += shared.counters.reads.load(Ordering::Relaxed);
+            sum.used += shared.data.used_bytes();
+        }
+        sum
     }
 
     /// Changes whenever a replica comes or goes.

@@ -1,10 +1,10 @@
 //! Records on their way to the log: those of clients in chunks, and those that a primary writes itself.
 
 use crate::link::Replies;
-use crate::memory::pool::Reservation;
 use crate::shared::replica::ShardShared;
 use bytes::{BufMut, Bytes, BytesMut};
 use holdfast_engine::{AuditPosition, DueFields, Engine, EngineLimits, visit_loaded_code};
+use holdfast_memory::pool::Reservation;
 use holdfast_platform::clock;
 use holdfast_proto::frame::{
     AnswerStatus, BATCH_HEADER_LEN, EVICT_VOLATILE, FrameError, RECORD_FLAGS_AT, RECORD_HEADER_LEN,

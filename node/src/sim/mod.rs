@@ -14,8 +14,6 @@ use crate::host::open::{self, Opened, ReplicaDisk};
 use crate::host::{HAND_OVER_TIMEOUT, spread};
 use crate::hosting::{self, Effect, Hosting, Opening};
 use crate::link::{Link, LinkTable};
-use crate::memory::Waste;
-use crate::memory::pool::{Account, Class};
 use crate::raft::{ConsensusLoop, Peers, Shell};
 use crate::server::heartbeat;
 use crate::server::link::{Reader, take_hello, welcome};
@@ -37,6 +35,8 @@ use holdfast_consensus::{
     Committed, LogReader, LogStore, LogWrite, ReplicaConfig, Role, StoredState,
 };
 use holdfast_engine::{CheckpointSummary, Engine, EngineConfig};
+use holdfast_memory::Waste;
+use holdfast_memory::pool::{Account, Class};
 use holdfast_platform::clock;
 use holdfast_platform::mtls::Mtls;
 use holdfast_platform::stop::{Stop, StopReason};

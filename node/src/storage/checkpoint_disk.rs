@@ -347,7 +347,7 @@ struct Growing<R>(R);
 
 impl<R: Read> Read for Growing<R> {
     fn read(&mut self, out: &mut [u8]) -> std::io::Result<usize> {
-        crate::memory::grow_ahead();
+        holdfast_memory::grow_ahead();
         self.0.read(out)
     }
 }

@@ -5,7 +5,7 @@
 //! the same data; so the count outlives it, and each further try has to wait for longer.
 
 use crate::storage::marker::Life;
-use crate::storage::page::Page;
+use holdfast_memory::page::Page;
 use holdfast_proto::ids::RaftId;
 use std::io;
 use std::path::Path;

@@ -2,12 +2,13 @@
 //!
 //! The replica that wrote it has been repacked on the way. Without the same, a node of its size would be killed at each try.
 
-use crate::memory;
-use crate::memory::packing::Packing;
 use crate::storage::checkpoint_disk::Scratch;
 use crate::storage::checkpoint_files::Writer;
 use anyhow::Context;
+use holdfast_engine::Engine;
 use holdfast_engine::replay::{Replay, ReplayError};
+use holdfast_memory as memory;
+use holdfast_memory::packing::{Footprint, Packing};
 use holdfast_proto::ids::ShardId;
 use std::path::Path;
 
@@ -47,12 +48,12 @@ impl<'a> LongReplay<'a> {
         let Some(limit) = memory::limit_bytes() else {
             return Ok(apply(replay).map(drop)?);
         };
-        let packing = self.packing.get_or_insert_with(|| Packing::of(replay.engine()));
+        let packing = self.packing.get_or_insert_with(|| Packing::of(footprint(replay.engine())));
         apply(replay)?;
         let engine = replay.engine();
-        packing.look((engine.growth(), engine.memory_used() as u64), limit);
-        let is_due = memory::waste().is_some() && packing.has_changed(engine);
-        if is_due && Packing::has_room(engine, limit) {
+        packing.look(footprint(engine), limit);
+        let is_due = memory::waste().is_some() && packing.has_changed(footprint(engine));
+        if is_due && Packing::has_room(engine.staged_bytes(), limit) {
             self.repack(replay).context(NotRepacked)?;
             self.packing = None;
         }
@@ -78,4 +79,8 @@ impl<'a> LongReplay<'a> {
         memory::look();
         Ok(())
     }
+}
+
+pub(crate) fn footprint(engine: &Engine) -> Footprint {
+    Footprint { growth: engine.growth(), used: engine.memory_used() as u64 }
 }

@@ -7,8 +7,8 @@
 //!
 //! Hot path: a few stores for each record, and no system call.
 
-use crate::storage::page::{Page, WORDS};
 use holdfast_consensus::log::side_record::boot_id;
+use holdfast_memory::page::{Page, WORDS};
 use holdfast_proto::ids::{LogIndex, RaftId};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};

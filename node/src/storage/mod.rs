@@ -8,6 +8,5 @@ pub(crate) mod kept;
 pub(crate) mod loads;
 pub(crate) mod long_replay;
 pub(crate) mod marker;
-pub(crate) mod page;
 pub(crate) mod topology_cache;
 pub(crate) mod trial_load;

@@ -6,7 +6,6 @@ pub(crate) mod salvage;
 use crate::backup::Backups;
 use crate::backup::restore::{self, NoMemory, Restored};
 use crate::hosting::{OpenError, Opening};
-use crate::memory::pool::{Admission, queue_bytes};
 use crate::raft::{TICK, recovery_of};
 use crate::shard::{self, Executor};
 use crate::shared::NodeShared;
@@ -25,6 +24,7 @@ use holdfast_consensus::log::writer::LogWriterHandle;
 use holdfast_consensus::log::{is_surely_only_voter, newest_data};
 use holdfast_consensus::{LogReader, LogWrite, Replica, ReplicaConfig, StoredState};
 use holdfast_engine::{CheckpointSummary, Engine, EngineConfig, LoadError};
+use holdfast_memory::pool::{Admission, queue_bytes};
 use holdfast_platform::clock;
 use holdfast_platform::config_file::to_hex;
 use holdfast_platform::sync::Mailbox;
@@ -297,7 +297,7 @@ impl ReplicaDisk for DataDisk {
         // If it is empty: nothing else would remove it once the shard has gone elsewhere.
         let _ = std::fs::remove_dir(&folder);
         if restored.as_ref().is_err_and(anyhow::Error::is::<NoMemory>) {
-            crate::memory::trim();
+            holdfast_memory::trim();
             lock(&self.short_of_memory).insert(shard, clock::instant());
         }
         restored

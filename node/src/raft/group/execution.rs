@@ -331,7 +331,7 @@ impl Group {
 /// Whether a script that has taken so much is to be stopped before the system kills the process. Each script has a limit,
 /// but those of all shards may reach it at once.
 fn exhausts_memory(script_bytes: u64) -> bool {
-    use crate::memory::{Waste, limit_bytes, nearness};
+    use holdfast_memory::{Waste, limit_bytes, nearness};
     nearness() >= Some(Waste::Pressing)
         && limit_bytes().is_some_and(|limit| script_bytes > limit / 32)
 }

@@ -19,7 +19,6 @@ use super::transferees::Transferees;
 use super::{HEARTBEAT, HEARTBEAT_RESPONSE, VOTE_RESPONSE};
 use crate::hosting;
 use crate::link::{Replies, not_primary_payload};
-use crate::memory::pool::{Account, Class};
 use crate::shared::messages::{GroupParts, HostEvent, OrderAsker, ShardHandle, ToExecutor};
 use crate::shared::records::{InternalRecord, Reservations, WriteChunk, answer_chunk};
 use crate::shared::replica::Follower;
@@ -28,6 +27,7 @@ use disk_space::Disks;
 use execution::Executing;
 use holdfast_consensus::deputy;
 use holdfast_consensus::{Committed, Outputs, Recovery, Replica, Role, RoleChange};
+use holdfast_memory::pool::{Account, Class};
 use holdfast_platform::clock;
 use holdfast_platform::faults::{self, Point};
 use holdfast_platform::room::Room;
@@ -523,7 +523,8 @@ impl Group {
                     message.loads = self.handle.shared.progress.loads.load(Ordering::Relaxed)
                         || self.is_stale();
                     message.memory_beside_data =
-                        crate::memory::left_beside(|| shell.node.shards.used_memory()).unwrap_or(0);
+                        holdfast_memory::left_beside(|| shell.node.shards.used_memory())
+                            .unwrap_or(0);
                     let applied = self.handle.shared.progress.applied_index();
                     message.asks_again = self.apply_lag.asks_again(now, applied);
                     self.disks.tell(&shell.node.room, message);

@@ -1,10 +1,10 @@
 //! The way of a checkpoint's bytes to the thread that writes them: between two turns, or from within a command.
 
-use crate::memory::pool::queue_bytes;
 use crate::shared::replica::ShardShared;
 use crate::storage::checkpoint_disk::Slice;
 use crossbeam_channel::{Receiver, SendTimeoutError, Sender, bounded};
 use holdfast_engine::CheckpointOutlet;
+use holdfast_memory::pool::queue_bytes;
 use holdfast_platform::clock;
 use holdfast_platform::sync::lock;
 use std::sync::{Arc, Mutex};

@@ -8,11 +8,11 @@
 //!
 //! It is the same with data that have been far beyond their shard's share of `maxmemory`: each shard may have been so at another time.
 
-use crate::memory::{bytes_touched, limit_bytes};
 use crate::shard::Executor;
 use crate::shared::replica::LongEntries;
 use holdfast_consensus::Committed;
 use holdfast_engine::Engine;
+use holdfast_memory::{bytes_touched, limit_bytes};
 use holdfast_platform::clock;
 use holdfast_platform::sync::lock;
 use std::thread::{ThreadId, current};

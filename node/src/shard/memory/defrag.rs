@@ -10,12 +10,13 @@
 //! executor is slow for a while. Followers go first, one at a time if there is room for that. A primary hands over to one that is through, and
 //! is a follower then; one that cannot lets its clients wait.
 
-use crate::memory::packing::{CHANGED_BYTES_MIN, CHANGED_PART, Packing};
-use crate::memory::{self, Waste};
 use crate::shard::Executor;
 use crate::shared::messages::{HostEvent, ToConsensus};
 use crate::storage::checkpoint_disk::Scratch;
+use crate::storage::long_replay::footprint;
 use holdfast_engine::{CheckpointOutlet, CheckpointStep, Engine};
+use holdfast_memory::packing::{CHANGED_BYTES_MIN, CHANGED_PART, Footprint, Packing};
+use holdfast_memory::{self as memory, Waste};
 use holdfast_platform::clock;
 use holdfast_platform::sync::lock;
 use holdfast_proto::ids::LogIndex;
@@ -48,7 +49,7 @@ pub(in crate::shard) struct Defrag {
 impl Defrag {
     /// The state is as dense as it gets.
     pub(in crate::shard) fn note_packed(&mut self, engine: &Engine) {
-        self.packing = Packing::of(engine);
+        self.packing = Packing::of(footprint(engine));
         self.density.note_loaded(data_bytes(engine));
     }
 }
@@ -103,12 +104,14 @@ impl Executor {
     /// Between two entries, and at the end of a turn; only on the executor's own thread.
     #[inline]
     pub(in crate::shard) fn look_at_waste(&mut self) {
-        let now = (self.engine.growth(), self.shared.data.used_bytes());
+        let now = Footprint { growth: self.engine.growth(), used: self.shared.data.used_bytes() };
         if self.memory.defrag.packing.look(now, self.node.memory_bytes) {
             self.memory.defrag.density.note(data_bytes(&self.engine), self.memory.limit.max());
         }
-        let seen =
-            || memory::waste().filter(|_| self.memory.defrag.packing.has_changed(&self.engine));
+        let seen = || {
+            memory::waste()
+                .filter(|_| self.memory.defrag.packing.has_changed(footprint(&self.engine)))
+        };
         if let Some(waste) = self.memory.defrag.due.or_else(seen) {
             self.heed_waste(waste);
         } else if let Some(waste) = memory::nearness()
@@ -150,7 +153,7 @@ impl Executor {
             .defrag
             .failed
             .is_none_or(|(at, took)| clock::since(at) >= rest.max(4 * took));
-        let fits = Packing::has_room(&self.engine, self.node.memory_bytes);
+        let fits = Packing::has_room(self.engine.staged_bytes(), self.node.memory_bytes);
         has_rested && fits
     }
 

@@ -2,22 +2,21 @@
 //! commands refused that need memory.
 //!
 //! The limit is the cluster's, and each shard has an equal share of it. It is compared with the engine's own account of
-//! its data. What the process really takes is the matter of [`admission`] and [`defrag`].
+//! its data. What the process really takes is the matter of [`RequestAdmission`] and [`defrag`].
 
-mod admission;
 mod defrag;
 
 use super::Executor;
-use crate::memory::pool::{Account, queue_bytes};
-use crate::memory::{Waste, growth_bytes_max, nearness};
 use crate::shared::messages::ToConsensus;
 use crate::shared::records::{InternalRecord, may_propose, under_way_from};
 use crate::shared::replica::Execution;
-use admission::Admission;
 use holdfast_consensus::Committed;
 use holdfast_engine::{
     Coming, Engine, EvictPolicy, EvictionConfig, NO_GROWTH, Records, ReplyBounds, Victim,
 };
+use holdfast_memory::RequestAdmission;
+use holdfast_memory::pool::{Account, queue_bytes};
+use holdfast_memory::{Waste, growth_bytes_max, nearness};
 use holdfast_platform::sync::lock;
 use holdfast_proto::frame::BATCH_HEADER_LEN;
 use holdfast_proto::ids::LogIndex;
@@ -58,7 +57,7 @@ const KNOWN_CODE_MAX: usize = 1024;
 /// What keeps a replica within its share of the node's memory.
 pub(super) struct Memory {
     pub(super) limit: MemoryLimit,
-    pub(super) admission: Admission,
+    pub(super) admission: RequestAdmission,
     defrag: defrag::Defrag,
     /// The end of the log when the replica was opened.
     replay_end: LogIndex,
@@ -66,8 +65,11 @@ pub(super) struct Memory {
 
 impl Memory {
     pub(super) fn new(executing: Account, execution: &Execution, replay_end: LogIndex) -> Self {
-        let admission =
-            Admission::new(executing, execution.transient.clone(), execution.expected.clone());
+        let admission = RequestAdmission::new(
+            executing,
+            execution.transient.clone(),
+            execution.expected.clone(),
+        );
         Self { limit: MemoryLimit::default(), admission, defrag: Default::default(), replay_end }
     }
 

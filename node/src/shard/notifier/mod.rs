@@ -9,10 +9,10 @@ mod tracking;
 use super::resp::encode_names;
 use crate::link::subscribers::Subscribers;
 use crate::link::{Replies, SharedMessage, begin_answer, finish_answer};
-use crate::memory::growth_bytes_max;
 use crate::shared::NodeShared;
 use crate::shared::replica::ShardShared;
 use holdfast_engine::{Effect, Engine, Outcomes, Watched};
+use holdfast_memory::growth_bytes_max;
 use holdfast_platform::clock;
 use holdfast_proto::events::EventClasses;
 use holdfast_proto::frame::push::{

@@ -5,8 +5,8 @@
 //! its leadership; the workers have their clients forget everything when a primary changes.
 
 use crate::link::{Replies, Ticket};
-use crate::memory::growth_bytes_max;
 use holdfast_engine::{Effect, Engine};
+use holdfast_memory::growth_bytes_max;
 use holdfast_platform::names::{Aging, PREFIX_STEPS_MAX};
 use holdfast_proto::command;
 use holdfast_proto::frame::RecordHeader;

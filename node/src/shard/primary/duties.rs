@@ -3,12 +3,12 @@
 use super::audit::Audits;
 use crate::shard::Executor;
 
-use crate::memory::{growth_bytes_max, pool};
 use crate::shared::NodeShared;
 use crate::shared::messages::ToConsensus;
 use crate::shared::records::{InternalRecord, PROPOSAL_TIMEOUT, may_propose, under_way_from};
 use crate::shared::replica::{Follower, ShardShared};
 use holdfast_engine::{EngineLimits, NAMES_BYTES_MAX};
+use holdfast_memory::{growth_bytes_max, pool};
 use holdfast_platform::clock;
 use holdfast_platform::sync::lock;
 use holdfast_proto::frame::{RecordHeader, RecordOp};

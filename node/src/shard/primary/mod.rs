@@ -16,7 +16,6 @@ pub(super) mod server;
 
 use super::Executor;
 use crate::link::Ticket;
-use crate::memory::{growth_bytes_max, transient};
 use crate::shared::loops::Told;
 use crate::shared::messages::{Requests, ToConsensus, ToExecutor};
 use crate::storage::marker::Position;
@@ -25,6 +24,7 @@ use holdfast_consensus::{Committed, EntryKind};
 use holdfast_engine::{
     Allowance, Engine, Execution, Lookahead, MoveError, Records, may_run_script, replay,
 };
+use holdfast_memory::{growth_bytes_max, transient};
 use holdfast_platform::clock;
 use holdfast_platform::sync::lock;
 use holdfast_proto::frame::{BATCH_HEADER_LEN, BatchHeader, RecordHeader, flags};

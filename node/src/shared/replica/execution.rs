@@ -1,9 +1,9 @@
 //! The request that the executor is at, for the threads that answer, stop or quarantine it from outside.
 
-use crate::memory::pool::Expected;
-use crate::memory::transient::Gauge;
 use crate::shared::attempt::Attempt;
 use holdfast_engine::BusyScript;
+use holdfast_memory::pool::Expected;
+use holdfast_memory::transient::Gauge;
 use holdfast_proto::ids::WorkerId;
 use std::sync::atomic::{AtomicU32, AtomicU64};
 use std::sync::{Arc, Mutex};

@@ -3,13 +3,11 @@
 //! On its way through the log a value is held several times: in its entry, for the disk, for each follower, and as data. That does
 //! not show at once, so the copies are reserved at admission.
 
-use super::pool::{Account, Reservation};
-use holdfast_proto::ids::WorkerId;
-use holdfast_proto::slot::Slot;
+use crate::pool::{Account, Reservation};
 use std::time::Duration;
 
 /// Shorter ones are bounded by the queues.
-pub(crate) const LONG_WRITE_BYTES: usize = 4 << 20;
+pub const LONG_WRITE_BYTES: usize = 4 << 20;
 /// Beside the one that has come.
 const COPIES: u64 = 3;
 /// So long after a commit its copies are gone again.
@@ -19,7 +17,7 @@ const COMES_AGAIN_WITHIN: Duration = Duration::from_secs(1);
 
 /// Why a long write is not admitted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Refusal {
+pub enum Refusal {
     /// Others are in its way.
     Later,
     Never,
@@ -27,18 +25,18 @@ pub(crate) enum Refusal {
 
 /// Bytes of memory that a long write may take.
 #[derive(Clone, Copy)]
-pub(super) struct Left {
+pub(crate) struct Left {
     /// In this process, just now.
-    pub(super) here: u64,
+    pub(crate) here: u64,
     /// What their data leave to the followers: their nodes may be smaller, or hold the same less densely. What passes
     /// through them does not count, since they may be at writes that are long forgotten here.
-    pub(super) at_followers: u64,
+    pub(crate) at_followers: u64,
 }
 
-/// A write, also when it is sent again: its lane, and its number there.
-pub(crate) type WriteName = (WorkerId, Slot, u64);
+/// A write, also when it is sent again: the worker and slot of its lane, and its `seq`.
+pub type WriteName = (u64, u16, u64);
 
-pub(super) struct LongWrites {
+pub(crate) struct LongWrites {
     account: Account,
     /// When the last one was seen under way.
     busy_at: Option<Duration>,
@@ -47,16 +45,16 @@ pub(super) struct LongWrites {
 }
 
 impl LongWrites {
-    pub(super) fn new(account: Account) -> Self {
+    pub(crate) fn new(account: Account) -> Self {
         Self { account, busy_at: None, first: None }
     }
 
-    pub(super) fn account(&self) -> &Account {
+    pub(crate) fn account(&self) -> &Account {
         &self.account
     }
 
     /// The reservation is to be kept until the write is committed.
-    pub(super) fn admit(
+    pub(crate) fn admit(
         &mut self,
         now: Duration,
         name: WriteName,
@@ -81,8 +79,8 @@ impl LongWrites {
 
 #[cfg(test)]
 mod tests {
-    use super::super::pool::Class;
     use super::*;
+    use crate::pool::Class;
     use Refusal::{Later, Never};
 
     /// Writes by their MiB, which tell them apart: when each comes, what is left then, and whether earlier ones are
@@ -95,7 +93,7 @@ mod tests {
         writes.map(|(mib, ms, left_mib, are_committed)| {
             under_way.retain(|_| !are_committed);
             let left = Left { here: left_mib << 20, at_followers: followers_mib << 20 };
-            let name = (WorkerId(1), Slot::default(), mib);
+            let name = (1, 0, mib);
             all.admit(Duration::from_millis(ms), name, mib << 20, left)
                 .map(|it| under_way.push(it))
                 .err()

@@ -3,16 +3,14 @@
 //! `malloc_trim` leaves those alone, and `free` shortens one only from [`TRIM_BYTES`] on: each of a dozen heaps keeps what
 //! its last burst took. No call names a heap, but `realloc` works in that of its block. So a small block is kept in each.
 
-#![allow(unsafe_code)]
-
 use holdfast_platform::sync::lock;
 use std::cell::Cell;
 use std::sync::Mutex;
 
 /// `M_TRIM_THRESHOLD`. Less costs page faults under load.
-pub(super) const TRIM_BYTES: usize = 2 << 20;
+pub(crate) const TRIM_BYTES: usize = 2 << 20;
 /// `M_MMAP_THRESHOLD`.
-pub(super) const MMAP_BYTES: usize = 2 * TRIM_BYTES;
+pub(crate) const MMAP_BYTES: usize = 2 * TRIM_BYTES;
 /// A thread that never asks for so much leaves little.
 const NOTED_BYTES: usize = 64 << 10;
 /// More than comes from a thread's cache, whose blocks may be of any heap.
@@ -29,7 +27,7 @@ thread_local! {
 
 /// This thread is about to ask for so many bytes.
 #[inline]
-pub(super) fn note(bytes: usize) {
+pub(crate) fn note(bytes: usize) {
     if bytes >= NOTED_BYTES && cfg!(target_env = "gnu") && !IS_ANCHORED.get() {
         anchor();
     }
@@ -50,7 +48,7 @@ fn anchor() {
 }
 
 /// Makes each end long enough to be cut, without touching it.
-pub(super) fn shorten() {
+pub(crate) fn shorten() {
     for anchor in lock(&ANCHORS).iter_mut().filter(|it| **it != 0) {
         for bytes in [TRIM_BYTES.midpoint(MMAP_BYTES), ANCHOR_BYTES] {
             // SAFETY: the block is from `malloc` or `realloc`, and nobody else knows it. A failure leaves it as it is.

@@ -4,9 +4,7 @@
 //! second. glibc either gives each back to the system, so that every page of the next one is a fault, or keeps up to
 //! 64 MiB for each thread for good.
 
-#![allow(unsafe_code)]
-
-use super::{growth_bytes_max, tops, transient};
+use crate::{growth_bytes_max, tops, transient};
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::ops::RangeInclusive;
 use std::ptr::NonNull;

@@ -1,8 +1,5 @@
 //! A page of a file as numbers that are stored without a system call, and stay when the process dies.
 
-// The only mapping of the crate; what is mapped is atomic numbers, for which every content is valid.
-#![allow(unsafe_code)]
-
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::ops::Deref;
@@ -13,10 +10,10 @@ use std::ptr::NonNull;
 use std::sync::atomic::AtomicU64;
 
 /// How many numbers a page has.
-pub(crate) const WORDS: usize = 512;
+pub const WORDS: usize = 512;
 const BYTES: usize = WORDS * size_of::<AtomicU64>();
 
-pub(crate) struct Page(NonNull<[AtomicU64; WORDS]>);
+pub struct Page(NonNull<[AtomicU64; WORDS]>);
 
 // SAFETY: the mapping is this value's alone until it is dropped, and atomic numbers may be shared.
 unsafe impl Send for Page {}
@@ -25,7 +22,7 @@ unsafe impl Sync for Page {}
 
 impl Page {
     /// The beginning of a file, which is made if need be.
-    pub(crate) fn of_file(path: &Path) -> io::Result<Self> {
+    pub fn of_file(path: &Path) -> io::Result<Self> {
         let file =
             OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
         // Mapped, a bad sector would end the process at each start. Written anew, it is as if the file had been lost.
@@ -40,7 +37,7 @@ impl Page {
     }
 
     /// Memory of this process only.
-    pub(crate) fn anonymous() -> io::Result<Self> {
+    pub fn anonymous() -> io::Result<Self> {
         Self::map(None)
     }
 

@@ -28,7 +28,7 @@ static LIMIT_BYTES: AtomicU64 = AtomicU64::new(0);
 
 /// How near to its limit a process is whose heap has many holes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Waste {
+pub enum Waste {
     /// Worth a follower's while.
     Notable = 1,
     /// Worth a change of the primary.
@@ -38,66 +38,67 @@ pub(crate) enum Waste {
 }
 
 impl Waste {
-    pub(crate) const ALL: [Self; 3] = [Self::Notable, Self::Pressing, Self::Dire];
+    pub const ALL: [Self; 3] = [Self::Notable, Self::Pressing, Self::Dire];
 }
 
 /// What the executors go by.
 #[inline]
-pub(crate) fn waste() -> Option<Waste> {
+pub fn waste() -> Option<Waste> {
     nearness().filter(|_| HAS_HOLES.load(Ordering::Relaxed))
 }
 
 /// What holes would call for, whether there are any or not.
 #[inline]
-pub(crate) fn nearness() -> Option<Waste> {
+pub fn nearness() -> Option<Waste> {
     usize::from(NEARNESS.load(Ordering::Relaxed)).checked_sub(1).map(|place| Waste::ALL[place])
 }
 
 /// What may wait in a queue that nothing holds back: any amount, unless memory is short.
-pub(crate) fn waiting_bytes_max() -> u64 {
+pub fn waiting_bytes_max() -> u64 {
     WAITING_BYTES_MAX.load(Ordering::Relaxed)
 }
 
 /// What may be added at once, whatever `maxmemory` leaves: there is no repacking within an entry of the log.
-pub(crate) fn growth_bytes_max() -> u64 {
+#[inline]
+pub fn growth_bytes_max() -> u64 {
     GROWTH_BYTES_MAX.load(Ordering::Relaxed)
 }
 
 /// The memory that the process may take, if that is watched.
 #[inline]
-pub(crate) fn limit_bytes() -> Option<u64> {
+pub fn limit_bytes() -> Option<u64> {
     Some(LIMIT_BYTES.load(Ordering::Relaxed)).filter(|bytes| *bytes > 0)
 }
 
 /// What [`growth_bytes_max`] would be if the process held nothing but so many bytes of data.
-pub(crate) fn left_beside(data_bytes: impl FnOnce() -> u64) -> Option<u64> {
+pub fn left_beside(data_bytes: impl FnOnce() -> u64) -> Option<u64> {
     let limit = limit_bytes()?;
     let taken = data_bytes();
     Some(Level { limit, taken, resident: taken }.growth_bytes_max())
 }
 
 /// After a trimming.
-pub(super) fn note_holes(level: Level, bytes: u64) {
+pub(crate) fn note_holes(level: Level, bytes: u64) {
     HAS_HOLES.store(bytes >= (level.resident / 7).max(level.limit / 32), Ordering::Relaxed);
 }
 
 /// What is left of the holes is measured when the process grows again.
-pub(crate) fn note_repacked() {
+pub fn note_repacked() {
     HAS_HOLES.store(false, Ordering::Relaxed);
 }
 
 /// Bytes at one moment.
 #[derive(Clone, Copy)]
-pub(super) struct Level {
+pub(crate) struct Level {
     limit: u64,
     /// By all processes that share the limit.
     taken: u64,
     /// By this one.
-    pub(super) resident: u64,
+    pub(crate) resident: u64,
 }
 
 impl Level {
-    pub(super) fn of(pool: &Pool) -> Self {
+    pub(crate) fn of(pool: &Pool) -> Self {
         let (limit, resident) = (pool.limit.bytes, Usage::now().resident_bytes);
         Self { limit, resident, taken: pool.unused().map_or(resident, |unused| limit - unused) }
     }
@@ -107,13 +108,13 @@ impl Level {
     }
 
     /// Within the last fifth.
-    pub(super) fn is_high(self) -> bool {
+    pub(crate) fn is_high(self) -> bool {
         self.thousandths() >= 800
     }
 
-    pub(super) fn publish_free(self) {
+    pub(crate) fn publish_free(self) {
         GROWTH_BYTES_MAX.store(self.growth_bytes_max(), Ordering::Relaxed);
-        super::pool::POOL.note_free(self.limit, self.free_bytes());
+        crate::pool::POOL.note_free(self.limit, self.free_bytes());
     }
 
     /// Without a sixteenth, which is kept for what nobody counts.
@@ -121,18 +122,18 @@ impl Level {
         (self.limit / 16 * 15).saturating_sub(self.taken)
     }
 
-    pub(super) fn growth_bytes_max(self) -> u64 {
+    pub(crate) fn growth_bytes_max(self) -> u64 {
         self.free_bytes().max(self.limit / 32).max(GROWTH_BYTES_MIN)
     }
 
     /// Before half of what is left can be gone.
-    pub(super) fn next_look(self) -> Duration {
+    pub(crate) fn next_look(self) -> Duration {
         Duration::from_millis(self.limit.saturating_sub(self.taken) / 2 / BYTES_PER_MS)
             .max(LOOK_EVERY_MIN)
     }
 }
 
-pub(super) struct Pressure {
+pub(crate) struct Pressure {
     /// The least that was resident since the last trimming.
     least: u64,
     /// From so many thousandths of the limit on followers are repacked. Nodes differ: while both followers of a shard are at it,
@@ -141,17 +142,17 @@ pub(super) struct Pressure {
 }
 
 impl Pressure {
-    pub(super) fn new(random: u64) -> Self {
+    pub(crate) fn new(random: u64) -> Self {
         Self { least: 0, notable_from: 800 + random % 40 }
     }
 
     /// Only if this process has grown: data that really take so much, or others, must not have it trim all the time.
-    pub(super) fn calls_for_trim(&mut self, level: Level) -> bool {
+    pub(crate) fn calls_for_trim(&mut self, level: Level) -> bool {
         self.least = self.least.min(level.resident);
         level.is_high() && level.resident > self.least + (self.least / 50).max(level.limit / 256)
     }
 
-    pub(super) fn note_trimmed(&mut self, level: Level) {
+    pub(crate) fn note_trimmed(&mut self, level: Level) {
         self.least = level.resident;
     }
 
@@ -165,7 +166,7 @@ impl Pressure {
     }
 
     /// Tells the executors and the links.
-    pub(super) fn publish(&self, level: Level) {
+    pub(crate) fn publish(&self, level: Level) {
         let nearness = self.nearness(level);
         NEARNESS.store(nearness.map_or(0, |waste| waste as u8), Ordering::Relaxed);
         let is_short = nearness >= Some(Waste::Pressing);

@@ -3,8 +3,8 @@
 //! What a request takes is only known afterwards. So an executor reserves what its requests have taken lately, and they
 //! wait unexecuted while the pool has no room for that. Shards whose requests take little reserve nothing.
 
-use crate::memory::pool::{Account, Expected};
-use crate::memory::transient::{self, Gauge};
+use crate::pool::{Account, Expected};
+use crate::transient::{self, Gauge};
 use holdfast_platform::clock;
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ const LONG_REPLIES_BYTES: usize = 1 << 20;
 /// A peak is expected again for so long.
 const REMEMBERED_FOR: Duration = Duration::from_secs(60);
 
-pub(in crate::shard) struct Admission {
+pub struct RequestAdmission {
     /// Of all executors of the node.
     account: Account,
     gauge: Gauge,
@@ -27,8 +27,8 @@ pub(in crate::shard) struct Admission {
     waiting_since: Option<Duration>,
 }
 
-impl Admission {
-    pub(in crate::shard) fn new(account: Account, gauge: Gauge, reservation: Expected) -> Self {
+impl RequestAdmission {
+    pub fn new(account: Account, gauge: Gauge, reservation: Expected) -> Self {
         Self {
             account,
             gauge,
@@ -41,7 +41,7 @@ impl Admission {
 
     /// Whether requests may be executed until the next [`Self::release`], on a shard with so much data.
     #[inline]
-    pub(in crate::shard) fn admit(&mut self, data_bytes: u64) -> bool {
+    pub fn admit(&mut self, data_bytes: u64) -> bool {
         // A long value may be read at any time, however long ago it was written or loaded.
         let bytes = self.peak.0.max(transient::largest_block().min(data_bytes));
         bytes == 0 || self.has_reservation || self.reserve(bytes)
@@ -49,7 +49,7 @@ impl Admission {
 
     /// After a request. Returns whether it has taken much.
     #[inline]
-    pub(in crate::shard) fn end_request(&mut self) -> bool {
+    pub fn end_request(&mut self) -> bool {
         let bytes = self.gauge.take();
         if bytes > self.peak.0 / 2 {
             self.peak = (bytes.max(self.peak.0), clock::monotonic());
@@ -59,7 +59,7 @@ impl Admission {
 
     /// The present batch has made so many bytes of replies. Returns whether it may go on.
     #[inline]
-    pub(in crate::shard) fn hold_replies(&mut self, bytes: usize) -> bool {
+    pub fn hold_replies(&mut self, bytes: usize) -> bool {
         if bytes < LONG_REPLIES_BYTES {
             return true;
         }
@@ -70,7 +70,7 @@ impl Admission {
 
     /// The replies have been handed on, and have reservations of their own.
     #[inline]
-    pub(in crate::shard) fn release(&mut self) {
+    pub fn release(&mut self) {
         if std::mem::take(&mut self.has_reservation) {
             self.reservation.set(None);
         }
@@ -81,7 +81,7 @@ impl Admission {
         if now >= self.peak.1 + REMEMBERED_FOR {
             self.peak.0 = 0;
         }
-        crate::memory::measure_for(bytes);
+        crate::measure_for(bytes);
         let since = self.waiting_since.unwrap_or(now);
         let reservation = self.account.try_admit(bytes, since, PATIENCE);
         self.has_reservation = reservation.is_some();
@@ -94,14 +94,14 @@ impl Admission {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::memory::pool::{Class, Pool};
+    use crate::pool::{Class, Pool};
 
     #[test]
     fn shards_with_large_requests_take_turns_and_others_never_wait() {
         let account = Pool::for_test(3200, 1000).account(Class::Replies);
-        let [mut first, mut second, mut small] = [150, 150, 0].map(|bytes| Admission {
+        let [mut first, mut second, mut small] = [150, 150, 0].map(|bytes| RequestAdmission {
             peak: (bytes, clock::monotonic()),
-            ..Admission::new(account.clone(), Gauge::default(), Expected::default())
+            ..RequestAdmission::new(account.clone(), Gauge::default(), Expected::default())
         });
         assert!(first.admit(0) && !second.admit(0) && small.admit(0) && first.admit(0));
         first.release();

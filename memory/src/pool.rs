@@ -12,17 +12,17 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// Nobody announces free memory, so whoever waits for it looks this often.
-pub(crate) const POLL: Duration = Duration::from_millis(2);
+pub const POLL: Duration = Duration::from_millis(2);
 /// The same for background work.
 const BACKGROUND_POLL: Duration = Duration::from_millis(10);
 /// The part of the free memory that one class may take. Buffers are copied on their way, and data grow meanwhile.
 const BORROWED_PART: u64 = 3;
 
 /// It has no limit until a node starts or the allocator's thread measures one, and so none in a simulation.
-pub(super) static POOL: Pool = Pool::new();
+pub(crate) static POOL: Pool = Pool::new();
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Class {
+pub enum Class {
     /// Writes and messages, from their link until they are committed or delivered.
     Requests,
     /// Committed entries that are not applied or not stored yet.
@@ -37,24 +37,24 @@ impl Class {
     const ALL: [Self; 4] = [Self::Requests, Self::Replication, Self::Replies, Self::Background];
 
     /// Together 5/32 of the memory, which has to fit into what `maxmemory` leaves.
-    pub(crate) fn guaranteed_bytes(self, memory_bytes: u64) -> u64 {
+    pub fn guaranteed_bytes(self, memory_bytes: u64) -> u64 {
         memory_bytes / if self == Self::Replication { 16 } else { 32 }
     }
 }
 
 /// The bound of one replica's queues and reused buffers, in a node with so much memory and so many replicas.
-pub(crate) fn queue_bytes(memory_bytes: u64, replicas: u64) -> u64 {
+pub fn queue_bytes(memory_bytes: u64, replicas: u64) -> u64 {
     (Class::Replication.guaranteed_bytes(memory_bytes) / replicas).clamp(256 << 10, 256 << 20)
 }
 
 /// For a node that starts. Until its free memory is measured, each class has its minimum.
-pub(crate) fn begin(memory_bytes: u64) {
+pub fn begin(memory_bytes: u64) {
     if POOL.memory_bytes.load(Ordering::Relaxed) == 0 {
         POOL.note_free(memory_bytes, 0);
     }
 }
 
-pub(crate) struct Pool {
+pub struct Pool {
     memory_bytes: AtomicU64,
     /// For all classes together.
     capacity: AtomicU64,
@@ -67,21 +67,21 @@ impl Pool {
         Self { memory_bytes: AtomicU64::new(0), capacity: AtomicU64::new(u64::MAX), reserved }
     }
 
-    #[cfg(test)]
-    pub(crate) fn for_test(memory_bytes: u64, free_bytes: u64) -> &'static Self {
+    /// A pool apart from the process's. It is never freed.
+    pub fn for_test(memory_bytes: u64, free_bytes: u64) -> &'static Self {
         let pool = Box::leak(Box::new(Self::new()));
         pool.note_free(memory_bytes, free_bytes);
         pool
     }
 
     /// A measurement. What is reserved is taken to be resident, and so not among the free bytes.
-    pub(super) fn note_free(&self, memory_bytes: u64, free_bytes: u64) {
+    pub(crate) fn note_free(&self, memory_bytes: u64, free_bytes: u64) {
         let reserved: u64 = Class::ALL.into_iter().map(|class| self.reserved(class)).sum();
         self.memory_bytes.store(memory_bytes, Ordering::Relaxed);
         self.capacity.store(free_bytes.saturating_add(reserved), Ordering::Relaxed);
     }
 
-    pub(crate) fn account(&'static self, class: Class) -> Account {
+    pub fn account(&'static self, class: Class) -> Account {
         let (reserved, admitted_at) = Default::default();
         Account(Arc::new(Balance { pool: self, class, reserved, admitted_at }))
     }
@@ -108,44 +108,44 @@ impl Pool {
 
 /// What one link, replica or kind of work has reserved. Clones share it.
 #[derive(Clone)]
-pub(crate) struct Account(Arc<Balance>);
+pub struct Account(Arc<Balance>);
 
 struct Balance {
     pool: &'static Pool,
     class: Class,
     reserved: AtomicU64,
-    /// Of the last [`Account::try_admit`] that succeeded. Its lock makes the look and the reservation one step.
+    /// Of the last `Account::try_admit` that succeeded. Its lock makes the look and the reservation one step.
     admitted_at: Mutex<Duration>,
 }
 
 impl Account {
-    pub(crate) fn new(class: Class) -> Self {
+    pub fn new(class: Class) -> Self {
         POOL.account(class)
     }
 
-    pub(crate) fn reserved(&self) -> u64 {
+    pub fn reserved(&self) -> u64 {
         self.0.reserved.load(Ordering::Relaxed)
     }
 
     /// What its whole class may hold just now.
-    pub(crate) fn class_allowance(&self) -> u64 {
+    pub fn class_allowance(&self) -> u64 {
         self.0.pool.allowance(self.0.class)
     }
 
     /// What its whole class holds.
-    pub(crate) fn class_reserved(&self) -> u64 {
+    pub fn class_reserved(&self) -> u64 {
         self.0.pool.reserved(self.0.class)
     }
 
     /// Whether it has to wait: it holds more than `least_bytes`, and its class more than it may.
     #[inline]
-    pub(crate) fn is_overdrawn(&self, least_bytes: u64) -> bool {
+    pub fn is_overdrawn(&self, least_bytes: u64) -> bool {
         self.reserved() > least_bytes && self.class_reserved() > self.class_allowance()
     }
 
     /// Reserves whether there is room or not.
     #[inline]
-    pub(crate) fn reserve(&self, bytes: u64) -> Reservation {
+    pub fn reserve(&self, bytes: u64) -> Reservation {
         let mut reservation = Reservation { account: self.clone(), bytes: 0 };
         reservation.resize(bytes);
         reservation
@@ -175,14 +175,14 @@ impl Account {
 
 /// A reservation for what a request is expected to take, which another thread can correct while the request runs.
 #[derive(Clone, Default)]
-pub(crate) struct Expected(Arc<Mutex<Option<Reservation>>>);
+pub struct Expected(Arc<Mutex<Option<Reservation>>>);
 
 impl Expected {
     pub(crate) fn set(&self, reservation: Option<Reservation>) {
         *lock(&self.0) = reservation;
     }
 
-    pub(crate) fn correct(&self, bytes: u64) {
+    pub fn correct(&self, bytes: u64) {
         if let Some(reservation) = &mut *lock(&self.0) {
             reservation.resize(bytes);
         }
@@ -190,14 +190,14 @@ impl Expected {
 }
 
 /// Counts until it is dropped.
-pub(crate) struct Reservation {
+pub struct Reservation {
     account: Account,
     bytes: u64,
 }
 
 impl Reservation {
     #[inline]
-    pub(crate) fn resize(&mut self, bytes: u64) {
+    pub fn resize(&mut self, bytes: u64) {
         let more = bytes.wrapping_sub(std::mem::replace(&mut self.bytes, bytes));
         if more != 0 {
             let Balance { pool, class, reserved, .. } = &*self.account.0;
@@ -206,12 +206,12 @@ impl Reservation {
         }
     }
 
-    pub(crate) fn account(&self) -> &Account {
+    pub fn account(&self) -> &Account {
         &self.account
     }
 
     /// The same bytes, which keep this reservation for as long as any part of them lives.
-    pub(crate) fn attach(self, bytes: bytes::Bytes) -> bytes::Bytes {
+    pub fn attach(self, bytes: bytes::Bytes) -> bytes::Bytes {
         struct Reserved {
             bytes: bytes::Bytes,
             _reservation: Reservation,
@@ -233,10 +233,10 @@ impl Drop for Reservation {
 }
 
 /// Admits one kind of background work. The requests for all shards of a node come together.
-pub(crate) struct Admission {
+pub struct Admission {
     account: Account,
     bytes_each: u64,
-    /// See [`Account::try_admit`].
+    /// See `Account::try_admit`.
     patience: Duration,
     /// Tasks are admitted in the order of their coming.
     queue: tokio::sync::Mutex<()>,
@@ -244,14 +244,14 @@ pub(crate) struct Admission {
 
 impl Admission {
     /// For work that may hang at one object of a store.
-    pub(crate) const PATIENCE: Duration = Duration::from_secs(10);
+    pub const PATIENCE: Duration = Duration::from_secs(10);
 
-    pub(crate) fn new(bytes_each: u64, patience: Duration) -> Self {
+    pub fn new(bytes_each: u64, patience: Duration) -> Self {
         let account = Account::new(Class::Background);
         Self { account, bytes_each, patience, queue: Default::default() }
     }
 
-    pub(crate) async fn enter(&self) -> Reservation {
+    pub async fn enter(&self) -> Reservation {
         let (_first, since) = (self.queue.lock().await, clock::monotonic());
         loop {
             match self.account.try_admit(self.bytes_each, since, self.patience) {
@@ -262,7 +262,7 @@ impl Admission {
     }
 
     /// For a thread without a runtime. In no order.
-    pub(crate) fn enter_blocking(&self) -> Reservation {
+    pub fn enter_blocking(&self) -> Reservation {
         let since = clock::monotonic();
         loop {
             match self.account.try_admit(self.bytes_each, since, self.patience) {

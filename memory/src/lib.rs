@@ -1,34 +1,46 @@
-//! The memory of the process. The [`pool`] divides what the data leave; the allocator only counts ([`transient`]), and
-//! gives memory back to the system under [`pressure`].
+//! The memory of a process: what it may take, and how that is divided and given back.
+//!
+//! | Module | Job |
+//! | --- | --- |
+//! | [`pool`] | Divides what the data leave among classes of buffers |
+//! | `requests`, `long_writes` | Admit requests by what they will take of the pool |
+//! | `allocator`, [`transient`] | The global allocator, which only counts and never waits |
+//! | `pressure`, `bursts`, `tops` | When and how free memory goes back to the system |
+//! | [`packing`] | When data have changed enough to have fragmented the heap |
+//! | [`page`] | A page of a file that is written without system calls |
 
 mod allocator;
-pub(crate) mod watched_reader;
-
+mod bursts;
 mod long_writes;
-pub(crate) mod packing;
-pub(crate) mod pool;
+pub mod packing;
+pub mod page;
+pub mod pool;
 mod pressure;
+mod requests;
 mod tops;
-pub(crate) mod transient;
+pub mod transient;
 
 pub use allocator::Allocator;
-use holdfast_platform::memory::Pool;
-use holdfast_platform::sync::lock;
-use holdfast_platform::{clock, random};
-pub(crate) use long_writes::{LONG_WRITE_BYTES, Refusal};
-use long_writes::{Left, LongWrites, WriteName};
-use pressure::{Level, Pressure};
-pub(crate) use pressure::{
+pub use bursts::{Activity, trim_after_bursts};
+pub use long_writes::{LONG_WRITE_BYTES, Refusal, WriteName};
+pub use pressure::{
     Waste, growth_bytes_max, left_beside, limit_bytes, nearness, note_repacked, waiting_bytes_max,
     waste,
 };
+pub use requests::RequestAdmission;
+
+use holdfast_platform::memory::Pool;
+use holdfast_platform::sync::lock;
+use holdfast_platform::{clock, random};
+use long_writes::{Left, LongWrites};
+use pressure::{Level, Pressure};
 use std::sync::{LazyLock, Mutex, OnceLock};
 use std::time::Duration;
 
 /// So much log, or deleted data, is worth a [`trim`].
-pub(crate) const BURST_BYTES: u64 = 16 << 20;
+pub const BURST_BYTES: u64 = 16 << 20;
 
-pub(crate) const PERIOD: Duration = Duration::from_secs(2);
+const PERIOD: Duration = Duration::from_secs(2);
 /// Every so many periods the limit is read anew, and a heap without data is trimmed.
 const RARE_PERIODS: u64 = 10;
 /// Unless it has less.
@@ -44,8 +56,7 @@ pub enum Heap {
 }
 
 /// Gives back what is free. Each part of the heap is locked meanwhile.
-#[allow(unsafe_code)]
-pub(crate) fn trim() {
+pub fn trim() {
     tops::shorten();
     #[cfg(target_env = "gnu")]
     // SAFETY: it takes no pointer, touches only free memory, and may be called from any thread.
@@ -55,8 +66,7 @@ pub(crate) fn trim() {
 }
 
 /// Gives the whole pages within `bytes` back to the system. What they hold afterwards is of no use.
-#[allow(unsafe_code)]
-pub(crate) fn discard(bytes: &mut [u8]) {
+pub fn discard(bytes: &mut [u8]) {
     let page = rustix::param::page_size();
     let Some(pages) = bytes.get_mut(bytes.as_ptr().align_offset(page)..) else { return };
     // SAFETY: the pages are borrowed, and the heap is private memory without a file, so this is like writing zeros to them. A
@@ -67,7 +77,6 @@ pub(crate) fn discard(bytes: &mut [u8]) {
 }
 
 /// Resident bytes that are free, and that trimming could not give back. Each part of the heap is locked meanwhile.
-#[allow(unsafe_code)]
 fn bytes_in_holes() -> u64 {
     #[cfg(target_env = "gnu")]
     {
@@ -82,8 +91,7 @@ fn bytes_in_holes() -> u64 {
 }
 
 /// What this thread has got from the system since it began, by its page faults. A huge page counts like a small one.
-#[allow(unsafe_code)]
-pub(crate) fn bytes_touched() -> u64 {
+pub fn bytes_touched() -> u64 {
     // SAFETY: all zeros are a valid value of plain numbers, and the call writes only to that.
     let usage = unsafe {
         let mut usage: libc::rusage = std::mem::zeroed();
@@ -95,7 +103,6 @@ pub(crate) fn bytes_touched() -> u64 {
 
 /// For every kind of process, before it has threads. By default glibc follows the largest block that was ever freed,
 /// and from then on keeps up to 64 MiB for each thread, which no trimming gives back.
-#[allow(unsafe_code)]
 pub fn tune_allocator(allocator: &'static Allocator, heap: Heap) -> std::io::Result<()> {
     #[cfg(target_env = "gnu")]
     // SAFETY: it takes no pointer, and only sets numbers under the allocator's lock.
@@ -152,14 +159,14 @@ impl Watch {
 }
 
 /// For a thread that has taken much: [`waste`] is up to date afterwards.
-pub(crate) fn look() {
+pub fn look() {
     if let Some(watch) = WATCH.get() {
         lock(watch).look();
     }
 }
 
 /// Before so many bytes are reserved. If that is much, the pool should not go by a measurement that is old.
-pub(crate) fn measure_for(bytes: u64) {
+fn measure_for(bytes: u64) {
     static MEASURED_AT: Mutex<Duration> = Mutex::new(Duration::ZERO);
     if limit_bytes().is_some_and(|limit| bytes >= limit / 64)
         && let Ok(mut measured_at) = MEASURED_AT.try_lock()
@@ -171,7 +178,7 @@ pub(crate) fn measure_for(bytes: u64) {
 }
 
 /// For a write of so many bytes, which the process holds once already. `at_followers`: the least of their [`left_beside`].
-pub(crate) fn admit_long_write(
+pub fn admit_long_write(
     name: WriteName,
     bytes: usize,
     at_followers: u64,
@@ -202,11 +209,11 @@ fn watch_now_and_then(watch: &Mutex<Watch>) -> ! {
 }
 
 /// Data grow by so much between two calls of [`grow_ahead`], at most.
-pub(crate) const GROWTH_BYTES: u64 = 512 << 10;
+pub const GROWTH_BYTES: u64 = 512 << 10;
 
 /// For a thread that is about to keep many small things. glibc extends a thread's heap by just what is asked for, a
 /// system call for each page; after one large request it has the room.
-pub(crate) fn grow_ahead() {
+pub fn grow_ahead() {
     // Not bytes: `Allocator` would keep those.
     std::hint::black_box(Vec::<u64>::with_capacity(2 * GROWTH_BYTES as usize / 8));
 }

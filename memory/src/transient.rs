@@ -22,17 +22,17 @@ thread_local! {
 
 /// The most that a request has held at one time, as other threads see it.
 #[derive(Clone, Default)]
-pub(crate) struct Gauge(Arc<AtomicU64>);
+pub struct Gauge(Arc<AtomicU64>);
 
 impl Gauge {
     /// From now on it shows what the calling thread [counts](count).
-    pub(crate) fn follow_this_thread(&self) {
+    pub fn follow_this_thread(&self) {
         GAUGE.set(self.clone());
         FIRST_ALLOWANCE.set(STEP_BYTES);
     }
 
     #[inline]
-    pub(crate) fn bytes(&self) -> u64 {
+    pub fn bytes(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
 
@@ -45,7 +45,7 @@ impl Gauge {
 
 /// Adds what `work` takes to this thread's gauge, if it has one.
 #[inline]
-pub(crate) fn count<R>(work: impl FnOnce() -> R) -> R {
+pub fn count<R>(work: impl FnOnce() -> R) -> R {
     ALLOWANCE.set(FIRST_ALLOWANCE.get());
     let result = work();
     ALLOWANCE.set(UNCOUNTED);
@@ -53,12 +53,13 @@ pub(crate) fn count<R>(work: impl FnOnce() -> R) -> R {
 }
 
 /// The largest block that this thread has ever allocated; 0 if none was large.
+#[inline]
 pub(crate) fn largest_block() -> u64 {
     LARGEST_BLOCK.get() as u64
 }
 
 #[inline]
-pub(super) fn note_allocated(bytes: usize) {
+pub(crate) fn note_allocated(bytes: usize) {
     let left = ALLOWANCE.get().wrapping_sub_unsigned(bytes);
     ALLOWANCE.set(left);
     if left < 0 || bytes > STEP_BYTES as usize {
@@ -67,7 +68,7 @@ pub(super) fn note_allocated(bytes: usize) {
 }
 
 #[inline]
-pub(super) fn note_freed(bytes: usize) {
+pub(crate) fn note_freed(bytes: usize) {
     ALLOWANCE.set(ALLOWANCE.get().wrapping_add_unsigned(bytes));
 }
 
