@@ -24,7 +24,6 @@
 //! | --- | --- |
 //! | `hosting` | decides which replicas run here |
 //! | `storage` | the data directory: checkpoints, crash markers, damaged logs |
-//! | `link` | output to the proxies, and the commit queue that holds it |
 //! | `shared` | what the threads tell and show each other |
 //! | `raft` | the consensus loops |
 //! | `shard` | a replica's executor: primary, follower, repair, checkpoints |
@@ -40,7 +39,6 @@ mod backup;
 pub mod config;
 mod host;
 mod hosting;
-mod link;
 mod node;
 mod raft;
 mod server;

@@ -9,7 +9,6 @@ use crate::host::open::DataDisk;
 use crate::host::watchdog;
 use crate::host::{Host, RETAKE_TIMEOUT};
 use crate::hosting::Hosting;
-use crate::link::LinkTable;
 use crate::raft::{ConsensusLoop, FromPeers, Shell};
 use crate::server;
 use crate::server::control::{Handlers, Services, callers_of};
@@ -226,7 +225,7 @@ impl Node {
             put_back_up_to: age.put_back_up_to(),
             clock,
             consensus,
-            links: LinkTable::default(),
+            links: Arc::default(),
             shards: Registry::default(),
             log: log.handle(),
             checkpoints: Box::new(crate::storage::checkpoint_disk::Files),
@@ -686,8 +685,9 @@ impl Starter {
             let (node, door) = (Arc::clone(&self.shared), door.take());
             self.threads.spawn_runtime("link-net", move || async move {
                 if let Some((listener, threads)) = door {
+                    let server = server::link::server(&node);
                     let accept =
-                        server::link::accept(Arc::clone(&node), listener.register()?, threads);
+                        holdfast_link::server::accept(server, listener.register()?, threads);
                     tokio::task::spawn_local(accept);
                 }
                 server::link::serve(node, arrivals).await;

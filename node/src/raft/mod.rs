@@ -18,13 +18,13 @@ mod transferees;
 
 pub(crate) use group::{Group, recovery_of};
 
-use crate::link::Replies;
 use crate::shared::NodeShared;
 use crate::shared::loops::Told;
 use crate::shared::messages::{HostEvent, ToConsensus};
 use holdfast_consensus::log::writer::LogWriterHandle;
 use holdfast_consensus::transport::{TransportEvents, TransportHandle};
 use holdfast_consensus::{LogWrite, Outputs};
+use holdfast_link::Replies;
 use holdfast_platform::sync::Turn;
 use holdfast_platform::ticks::{BEAT, Ticks};
 use holdfast_platform::{clock, faults};

@@ -1,4 +1,4 @@
-//! The link protocol's server: two tasks per proxy worker's connection, both on one thread.
+//! What a node reads from the link of a proxy worker.
 //!
 //! The reader takes what the socket has, finds the whole frames in it, and hands the batch on:
 //! writes as one chunk per shard to the consensus thread (their records copied once, behind room
@@ -6,7 +6,6 @@
 //! shard to the executor, still in the buffer they were received in. Nothing is sent, locked or
 //! allocated per request.
 
-use crate::link::{self, Link, Replies};
 use crate::server::script_kill;
 use crate::shared::NodeShared;
 use crate::shared::loops::Told;
@@ -14,123 +13,38 @@ use crate::shared::messages::{ReadBatch, ReadItem, ShardHandle, ToConsensus, ToE
 use crate::shared::records::{
     CHUNK_BYTES_MAX, CHUNK_RECORDS_MAX, Reservations, WriteChunk, add_record, put_refusal,
 };
-use anyhow::Context;
 use bytes::{Bytes, BytesMut};
+use holdfast_link::server::{Greeted, Hello, QUEUED_BYTES_MAX, Server, check_founding};
+use holdfast_link::{Link, Replies};
 use holdfast_memory::pool::{Account, Class};
 use holdfast_memory::{LONG_WRITE_BYTES, Refusal, admit_long_write};
 use holdfast_platform::clock;
-use holdfast_platform::config_file::same_secret;
-use holdfast_platform::door::{Stranger, Strangers, internal_strangers_max};
-use holdfast_platform::faults::{self, Point};
-use holdfast_platform::mtls::{ReadHalf, Role, Stream, WriteHalf};
-use holdfast_platform::socket::{Acceptor, Socket};
-use holdfast_platform::tcp::{Patience, make_room};
+use holdfast_platform::mtls::ReadHalf;
+use holdfast_platform::tcp::make_room;
 use holdfast_proto::frame::{
-    AnswerStatus, FrameError, LINK_VERSION, LINK_VERSION_MIN, RECORD_HEADER_LEN, ReadOp,
-    RecordHeader, RequestRef, Response, whole_frames_len,
+    AnswerStatus, FrameError, RECORD_HEADER_LEN, ReadOp, RecordHeader, RequestRef, Response,
+    whole_frames_len,
 };
 use holdfast_proto::ids::{LogIndex, NodeId, ShardId, Term, WorkerId};
 use holdfast_proto::topology::Founding;
-use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::io::AsyncReadExt;
-use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender};
+use tokio::sync::mpsc::UnboundedReceiver;
 
 /// The error for a write that a node has no memory to take just now.
 const TOO_LONG_FOR_MEMORY: &str = "OOM the command is too long for the memory that a node of its shard has left: it is held four times on its way";
 
 /// Room is made in pieces of this size: what a pipelining proxy sends in one turn.
 const READ_BYTES: usize = 256 * 1024;
-/// Reading from a link pauses while this much waits to be written to it: back-pressure reaches the clients through the proxy.
-const QUEUED_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// It also pauses while the memory pool has no room for requests, if a shard holds more than this.
+/// Reading from a link pauses while the memory pool has no room for requests, if a shard holds more than this.
 const SHARD_BYTES_MIN: u64 = CHUNK_BYTES_MAX as u64;
 /// But a shard that commits nothing for so long must not hold up the others. Its writes are answered `Busy` instead.
 const STUCK_AFTER: Duration = Duration::from_millis(200);
-/// A link that needs longer for more than [`QUEUED_BYTES_MAX`] of messages is given up, and they with it: all answers wait behind
-/// them, and their subscribers may have left long ago. Redis disconnects a subscriber who is behind by half as much.
-const MESSAGES_WITHIN: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(1);
 /// While a frame is still coming: well within the second after which a proxy calls its link stuck.
 const SIGN_OF_LIFE_EVERY: Duration = Duration::from_millis(250);
-/// One a second, from 2 s of silence on: the link is made anew within the default hold deadline of 10 s.
-const SILENT_LOOKS_MAX: u32 = 6;
-const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// A connection whose hello was in order.
-pub(crate) struct Greeted {
-    stream: Stream,
-    /// What came behind the hello.
-    buffer: BytesMut,
-    hello: Hello,
-}
-
-/// Who greets, and what it understands.
-#[derive(Clone, Copy)]
-pub(crate) struct Hello {
-    pub(crate) worker: WorkerId,
-    version: u16,
-    nested_calls: bool,
-    founding: Founding,
-}
-
-/// Accepts connections until the process stops, and passes them on to the threads that [`serve`].
-pub(crate) async fn accept(
-    node: Arc<NodeShared>,
-    listener: Acceptor,
-    threads: Vec<UnboundedSender<Greeted>>,
-) {
-    let strangers = Strangers::new(internal_strangers_max());
-    let threads = Rc::new(threads);
-    loop {
-        match listener.accept().await {
-            Ok(socket) => {
-                let (node, threads) = (Arc::clone(&node), Rc::clone(&threads));
-                let stranger = strangers.admit().await;
-                tokio::task::spawn_local(async move {
-                    match greet(&node, socket, stranger).await {
-                        Ok(greeted) => pass_on(greeted, &threads),
-                        Err(error) => tracing::debug!(error = format!("{error:#}"), "link refused"),
-                    }
-                });
-            }
-            Err(error) => {
-                // Out of descriptors, mostly: give the process a moment to close some.
-                tracing::warn!(%error, "accepting a link failed");
-                tokio::time::sleep(Duration::from_millis(100)).await;
-            }
-        }
-    }
-}
-
-/// A worker's links all go to one thread: so its new one takes the place of the old one in one step.
-fn pass_on(greeted: Greeted, threads: &[UnboundedSender<Greeted>]) {
-    // A thread ends only when the node stops.
-    let _ = threads[greeted.hello.worker.0 as usize % threads.len()].send(greeted);
-}
-
-async fn greet(node: &NodeShared, socket: Socket, stranger: Stranger) -> anyhow::Result<Greeted> {
-    let stream = stranger.during(node.mtls.accept(socket, &[Role::Proxy]));
-    let stream = tokio::time::timeout(HELLO_TIMEOUT, stream).await.context("no hello in time")?;
-    let mut stream = stream.context("others came while it was silent")??;
-    holdfast_platform::tcp::prepare_internal(&stream)?;
-    let mut buffer = BytesMut::new();
-    let hello = stranger.during(read_hello(node, &mut stream, &mut buffer));
-    let hello = tokio::time::timeout(HELLO_TIMEOUT, hello).await.context("no hello in time")?;
-    drop(stranger);
-    match hello.context("others came while it was silent")? {
-        Ok(hello) => Ok(Greeted { stream, buffer, hello }),
-        Err(error) => {
-            let mut refusal = BytesMut::new();
-            let reason = Bytes::from(error.to_string());
-            Response::HelloRefused { reason }.encode(&mut refusal);
-            stream.send(&refusal).await?;
-            Err(error)
-        }
-    }
-}
 
 /// Serves the links that are passed on to this thread.
 pub(crate) async fn serve(node: Arc<NodeShared>, mut arrivals: UnboundedReceiver<Greeted>) {
@@ -144,50 +58,20 @@ pub(crate) async fn serve(node: Arc<NodeShared>, mut arrivals: UnboundedReceiver
     }
 }
 
-async fn run_link(node: &Arc<NodeShared>, greeted: Greeted) -> anyhow::Result<()> {
-    let Greeted { stream, buffer, hello } = greeted;
-    let worker = hello.worker;
-    let (mut read, write) = stream.move_to_current_runtime()?.into_split();
-    let link = welcome(node, hello);
-    tracing::debug!(%worker, "link opened");
-    let write = Arc::new(write);
-    let writer = tokio::task::spawn_local(write_link(
-        Arc::clone(node),
-        Arc::clone(&link),
-        Arc::clone(&write),
-    ));
+async fn run_link(node: &NodeShared, greeted: Greeted) -> anyhow::Result<()> {
+    let Hello { worker, founding, .. } = greeted.hello;
+    let link = welcome(node, greeted.hello);
     let mut reader = Reader::new(node, &link, worker);
-    let result = tokio::select! {
-        result = reader.run(&mut read, buffer, hello.founding) => result,
-        _ = writer => Ok(()),
-        () = silence(&link, &write) => {
-            tracing::warn!(%worker, "a link on which nothing comes any more is given up");
-            Ok(())
-        }
-    };
+    let read = async |mut read, buffer| reader.run(&mut read, buffer, founding).await;
+    let result = greeted.serve(&node.links, &link, read).await;
     part(node, &link);
     result
 }
 
-/// Returns when a link has long brought nothing. Its worker may not notice: to that, messages on the way back are signs of life.
-/// Until then a worker that is heard may take its time to read: messages are lost with the link.
-async fn silence(link: &Link, write: &WriteHalf) {
-    // Counted, not timed, so that a pause of this process is one look.
-    let (mut looks, mut patience) = (0, Patience::default());
-    while looks < SILENT_LOOKS_MAX {
-        tokio::time::sleep(clock::until_next(Duration::from_secs(1))).await;
-        let now = clock::monotonic();
-        looks = if link.has_fallen_silent(now) { looks + 1 } else { 0 };
-        let wanted = if !link.is_alive(now) {
-            Patience::Short
-        } else if link.backlog() > QUEUED_BYTES_MAX {
-            // It is not read from, and only counts as heard.
-            Patience::Long
-        } else {
-            Patience::Endless
-        };
-        patience.change(wanted, write.tcp());
-    }
+/// What hellos are checked against.
+pub(crate) fn server(node: &NodeShared) -> Server {
+    let (mtls, links) = (node.mtls.clone(), Arc::clone(&node.links));
+    Server { cluster_id: node.cluster_id, secret: node.secret, node: node.node, mtls, links }
 }
 
 /// Forgets the link of a worker. Primaries hear of it at once: its clients may have been waiting for elements.
@@ -200,15 +84,7 @@ pub(crate) fn part(node: &NodeShared, link: &Link) {
 
 /// Opens the link of a worker and says which shards are served here.
 pub(crate) fn welcome(node: &NodeShared, hello: Hello) -> Arc<Link> {
-    let link = node.links.open(hello.worker);
-    if hello.version > LINK_VERSION_MIN {
-        link.want_slow();
-    }
-    if hello.nested_calls {
-        link.want_nested_calls();
-    }
-    link.push_response(&Response::HelloOk { node: node.node });
-    link.push_response(&Response::Follows { version: node.links.followed_version() });
+    let link = holdfast_link::server::welcome(node.node, &node.links, hello);
     for handle in node.shards.all() {
         if handle.shared.role.is_serving() {
             let (shard, term) = (handle.shared.shard, handle.shared.role.term());
@@ -222,93 +98,6 @@ pub(crate) fn welcome(node: &NodeShared, hello: Hello) -> Arc<Link> {
         }
     }
     link
-}
-
-async fn read_hello(
-    node: &NodeShared,
-    read: &mut Stream,
-    buffer: &mut BytesMut,
-) -> anyhow::Result<Hello> {
-    while buffer.first_chunk::<4>().is_none_or(|len| {
-        // A hello is 80 bytes; anything long is another protocol.
-        let len = u32::from_le_bytes(*len) as usize;
-        len < 256 && buffer.len() < 4 + len
-    }) {
-        anyhow::ensure!(read.read_buf(buffer).await? > 0, "closed before the hello");
-    }
-    take_hello(node, buffer)
-}
-
-/// Checks the first frame, which is whole, and takes it off.
-pub(crate) fn take_hello(node: &NodeShared, buffer: &mut BytesMut) -> anyhow::Result<Hello> {
-    let whole = whole_frames_len(&buffer[..buffer.len().min(260)])?;
-    anyhow::ensure!(whole > 0, "the first frame is not a hello");
-    let (request, len) = RequestRef::decode(buffer)?;
-    let RequestRef::Hello {
-        version,
-        cluster_id,
-        secret,
-        worker,
-        founding,
-        node: meant,
-        nested_calls,
-    } = request
-    else {
-        anyhow::bail!("the first frame is not a hello");
-    };
-    anyhow::ensure!(
-        (LINK_VERSION_MIN..=LINK_VERSION).contains(&version),
-        "link version {version} is not {LINK_VERSION}"
-    );
-    anyhow::ensure!(*cluster_id == node.cluster_id, "another cluster");
-    anyhow::ensure!(same_secret(secret, &node.secret), "wrong secret");
-    // It would take the place of the worker's real link to this node.
-    let is_meant = [NodeId(0), node.node].contains(&meant);
-    anyhow::ensure!(is_meant, "this is node {:#}", node.node);
-    check_founding(node, founding)?;
-    let _ = buffer.split_to(len);
-    Ok(Hello { worker, version, nested_calls, founding })
-}
-
-/// Nodes, shards and slots epochs of two foundings have the same numbers: the worker would go by the slots and users of another cluster.
-fn check_founding(node: &NodeShared, workers: Founding) -> anyhow::Result<()> {
-    let is_foreign = workers.differs_from(node.links.founding());
-    anyhow::ensure!(!is_foreign, "another bootstrap of the cluster");
-    Ok(())
-}
-
-async fn write_link(node: Arc<NodeShared>, link: Arc<Link>, write: Arc<WriteHalf>) {
-    /// What the writers of all links keep to use again.
-    const SPARE_BYTES: usize = 16 << 20;
-    let mut spare = Vec::new();
-    let writing = async {
-        while let Some(mut parcel) = link.take(spare, &write).await {
-            let unasked_bytes = parcel.unasked_bytes();
-            let sending = link.send(&mut parcel, &write);
-            let sent = if unasked_bytes <= QUEUED_BYTES_MAX {
-                sending.await
-            } else {
-                tokio::time::timeout(MESSAGES_WITHIN, sending).await.unwrap_or_else(|late| {
-                    tracing::warn!(
-                        unasked_bytes,
-                        "a link is too slow for its messages: they are dropped"
-                    );
-                    Err(late.into())
-                })
-            };
-            if sent.is_err() {
-                return;
-            }
-            faults::reach(Point::AfterReply);
-            spare = parcel.frames;
-            link::empty(&mut spare, SPARE_BYTES / node.links.count().max(1));
-        }
-    };
-    tokio::select! {
-        biased;
-        () = writing => {}
-        () = link.end() => {}
-    }
 }
 
 pub(crate) struct Reader<'a> {
@@ -360,7 +149,7 @@ impl<'a> Reader<'a> {
         let mut last_sign = clock::monotonic();
         loop {
             // A new node did not know its own at the hello.
-            check_founding(self.node, founding)?;
+            check_founding(&self.node.links, founding)?;
             self.handle(&mut buffer)?;
             if !buffer.is_empty() {
                 self.give_sign_of_life(&mut last_sign);

@@ -16,7 +16,6 @@ mod resp;
 mod running;
 mod statistics;
 
-use crate::link::{self, Replies};
 use crate::shared::NodeShared;
 use crate::shared::messages::{HostEvent, ToConsensus, ToExecutor};
 use crate::shared::replica::ShardShared;
@@ -24,6 +23,7 @@ use crate::storage::marker::Position;
 use checkpoint::CheckpointJob;
 use holdfast_consensus::Committed;
 use holdfast_engine::{Engine, EngineConfig, Outcomes};
+use holdfast_link::{self as link, Replies};
 use holdfast_memory::BURST_BYTES;
 use holdfast_memory::{GROWTH_BYTES, grow_ahead, pool, trim};
 use holdfast_platform::sync::Mailbox;

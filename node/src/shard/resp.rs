@@ -1,6 +1,6 @@
 //! Arguments and replies of the commands that the executor looks at itself.
 
-use crate::link::TOO_LONG;
+use holdfast_link::TOO_LONG;
 use holdfast_memory::growth_bytes_max;
 use holdfast_proto::acl::split_caller;
 use holdfast_proto::frame::FRAME_LEN_MAX;

@@ -1,13 +1,13 @@
 //! What the threads of a node tell each other. They know these types, and none of each other's code.
 
 use crate::hosting;
-use crate::link::Ticket;
 use crate::shared::records::{InternalRecord, WriteChunk};
 use crate::shared::replica::ShardShared;
 use crate::storage::checkpoint_disk::CheckpointEvent;
 use crate::storage::marker::Position;
 use bytes::Bytes;
 use holdfast_consensus::{Committed, Replica};
+use holdfast_link::Ticket;
 use holdfast_platform::sync::Mailbox;
 use holdfast_platform::sync::Turns;
 use holdfast_proto::frame::ReadHeader;

@@ -7,13 +7,13 @@ pub(crate) mod messages;
 pub(crate) mod records;
 pub(crate) mod replica;
 
-use crate::link::LinkTable;
 use crate::shared::cluster_clock::ClusterClock;
 use crate::shared::loops::Loops;
 use crate::shared::messages::ShardHandle;
 use crate::storage::checkpoint_disk::CheckpointDisk;
 use holdfast_consensus::log::writer::LogWriterHandle;
 use holdfast_engine::EngineLimits;
+use holdfast_link::LinkTable;
 use holdfast_memory::Activity;
 use holdfast_platform::mtls::Mtls;
 use holdfast_platform::room::Room;
@@ -50,7 +50,7 @@ pub(crate) struct NodeShared {
     pub(crate) put_back_up_to: RaftId,
     pub(crate) clock: ClusterClock,
     pub(crate) consensus: Loops,
-    pub(crate) links: LinkTable,
+    pub(crate) links: Arc<LinkTable>,
     pub(crate) shards: Registry,
     pub(crate) log: LogWriterHandle,
     pub(crate) checkpoints: Box<dyn CheckpointDisk>,

@@ -1,9 +1,9 @@
 //! Records on their way to the log: those of clients in chunks, and those that a primary writes itself.
 
-use crate::link::Replies;
 use crate::shared::replica::ShardShared;
 use bytes::{BufMut, Bytes, BytesMut};
 use holdfast_engine::{AuditPosition, DueFields, Engine, EngineLimits, visit_loaded_code};
+use holdfast_link::Replies;
 use holdfast_memory::pool::Reservation;
 use holdfast_platform::clock;
 use holdfast_proto::frame::{

@@ -13,10 +13,9 @@ use crate::host::open::salvage;
 use crate::host::open::{self, Opened, ReplicaDisk};
 use crate::host::{HAND_OVER_TIMEOUT, spread};
 use crate::hosting::{self, Effect, Hosting, Opening};
-use crate::link::{Link, LinkTable};
 use crate::raft::{ConsensusLoop, Peers, Shell};
 use crate::server::heartbeat;
-use crate::server::link::{Reader, take_hello, welcome};
+use crate::server::link::{Reader, server, welcome};
 use crate::shard;
 use crate::shared::cluster_clock::ClusterClock;
 use crate::shared::loops::Loops;
@@ -35,6 +34,8 @@ use holdfast_consensus::{
     Committed, LogReader, LogStore, LogWrite, ReplicaConfig, Role, StoredState,
 };
 use holdfast_engine::{CheckpointSummary, Engine, EngineConfig};
+use holdfast_link::Link;
+use holdfast_link::server::take_hello;
 use holdfast_memory::Waste;
 use holdfast_memory::pool::{Account, Class};
 use holdfast_platform::clock;
@@ -305,7 +306,7 @@ impl SimNode {
             put_back_up_to: start.put_back_up_to,
             clock: ClusterClock::default(),
             consensus: Loops::new(start.loops),
-            links: LinkTable::default(),
+            links: Arc::default(),
             shards: Registry::default(),
             log: log_handle,
             checkpoints: Box::new(start.checkpoints.clone()),
@@ -662,7 +663,7 @@ impl SimNode {
             if whole_frames_len(&connection.input)? == 0 {
                 return Ok(());
             }
-            let hello = take_hello(&self.shared, &mut connection.input)?;
+            let hello = take_hello(&server(&self.shared), &mut connection.input)?;
             connection.worker = hello.worker;
             connection.link = Some(welcome(&self.shared, hello));
         }

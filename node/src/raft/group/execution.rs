@@ -7,11 +7,11 @@
 use super::disk_space::is_long;
 use super::{Group, Shell};
 use crate::hosting;
-use crate::link::Ticket;
 use crate::shared::messages::{HostEvent, OrderAsker, RepairMessage, Requests, ToExecutor};
 use crate::shared::records::{InternalRecord, Reservations, answer_chunk, without_commands};
 use bytes::Bytes;
 use holdfast_consensus::ProposeError;
+use holdfast_link::Ticket;
 use holdfast_platform::faults::{self, Point};
 use holdfast_platform::sync::lock;
 use holdfast_proto::frame::{

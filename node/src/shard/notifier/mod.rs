@@ -7,11 +7,11 @@
 mod tracking;
 
 use super::resp::encode_names;
-use crate::link::subscribers::Subscribers;
-use crate::link::{Replies, SharedMessage, begin_answer, finish_answer};
 use crate::shared::NodeShared;
 use crate::shared::replica::ShardShared;
 use holdfast_engine::{Effect, Engine, Outcomes, Watched};
+use holdfast_link::Subscribers;
+use holdfast_link::{Replies, SharedMessage, begin_answer, finish_answer};
 use holdfast_memory::growth_bytes_max;
 use holdfast_platform::clock;
 use holdfast_proto::events::EventClasses;
@@ -478,7 +478,7 @@ pub(super) fn pubsub(subscribers: &Subscribers, args: &[&[u8]], reply: &mut Vec<
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::link::LinkTable;
+    use holdfast_link::LinkTable;
     use holdfast_proto::frame::Response;
     use holdfast_proto::ids::Term;
 

@@ -4,8 +4,8 @@
 //! behind the answers to the reads that it is about. The memory is the replica's own and ends with
 //! its leadership; the workers have their clients forget everything when a primary changes.
 
-use crate::link::{Replies, Ticket};
 use holdfast_engine::{Effect, Engine};
+use holdfast_link::{Replies, Ticket};
 use holdfast_memory::growth_bytes_max;
 use holdfast_platform::names::{Aging, PREFIX_STEPS_MAX};
 use holdfast_proto::command;

@@ -12,11 +12,11 @@
 //!
 //! They are sent as reads and answered by the primary.
 
-use crate::link::{begin_answer, finish_answer};
 use crate::shard::Executor;
 use crate::shard::resp::{args_of, encode_names};
 use crate::shared::messages::{ProgressQuestion, ToConsensus};
 use crate::shared::replica::Follower;
+use holdfast_link::{begin_answer, finish_answer};
 use holdfast_memory::growth_bytes_max;
 use holdfast_platform::usage::Usage;
 

@@ -1,5 +1,5 @@
 //! A primary executes a batch before the log has it. Its state is then *ahead* of the log, and whatever tells of that
-//! waits in the [commit queue](crate::link::CommitQueue).
+//! waits in the [commit queue](holdfast_link::CommitQueue).
 //!
 //! The consensus loop dispatches one batch at a time, with the index that its entry will have, and proposes nothing
 //! else until that entry is back. A batch whose entry is committed needs no applying. If another entry is committed in
@@ -15,7 +15,6 @@ pub(super) mod reads;
 pub(super) mod server;
 
 use super::Executor;
-use crate::link::Ticket;
 use crate::shared::loops::Told;
 use crate::shared::messages::{Requests, ToConsensus, ToExecutor};
 use crate::storage::marker::Position;
@@ -24,6 +23,7 @@ use holdfast_consensus::{Committed, EntryKind};
 use holdfast_engine::{
     Allowance, Engine, Execution, Lookahead, MoveError, Records, may_run_script, replay,
 };
+use holdfast_link::Ticket;
 use holdfast_memory::{growth_bytes_max, transient};
 use holdfast_platform::clock;
 use holdfast_platform::sync::lock;

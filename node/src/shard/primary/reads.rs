@@ -5,12 +5,12 @@
 //! came) may be served from any later applied state: everything acknowledged before that point is
 //! in it. So a parked read is never confirmed a second time.
 
-use crate::link::{Ticket, abandon_answer, begin_answer, finish_answer};
 use crate::shard::Executor;
 use crate::shared::messages::{ReadBatch, ReadItem, ToConsensus};
 use crate::shared::records::InternalRecord;
 use bytes::Bytes;
 use holdfast_engine::{Coming, Engine, Gate, Lookahead, ReadOutcome, reads_by_script};
+use holdfast_link::{Ticket, abandon_answer, begin_answer, finish_answer};
 use holdfast_memory::transient;
 use holdfast_platform::{clock, faults};
 use holdfast_proto::frame::push::{SlowClient, push_slow};

@@ -1,10 +1,10 @@
 //! What a primary's scripts and transactions are told about its node.
 
-use crate::link::subscribers::Subscribers;
 use crate::shard::Executor;
 use crate::shared::NodeShared;
 use crate::shared::replica::ShardShared;
 use holdfast_engine::{Server, Status};
+use holdfast_link::Subscribers;
 use holdfast_proto::command::Edition;
 use holdfast_proto::glob::Allowance;
 use smallvec::SmallVec;

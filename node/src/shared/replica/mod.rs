@@ -15,9 +15,9 @@ pub(crate) use execution::Execution;
 pub(crate) use peers::Follower;
 pub(crate) use progress::Stall;
 
-use crate::link::CommitQueue;
 use crate::storage::marker::Marker;
 use holdfast_engine::{Engine, EngineConfig};
+use holdfast_link::CommitQueue;
 use holdfast_memory::pool::{Account, Class};
 use holdfast_platform::sync::lock;
 use holdfast_proto::ids::{LogIndex, RaftId, ShardId};

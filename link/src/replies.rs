@@ -1,9 +1,9 @@
 //! What one thread gathers for the links, and the frames of answers.
 
-use super::commit_queue::{CommitQueue, Held, Ticket};
-use super::parcel::{Parcel, SharedMessage};
-use super::unasked::{Ledger, Unasked};
-use super::{AT_ONCE_BYTES_MAX, KEPT_BYTES_MAX, Link, LinkTable};
+use crate::commit_queue::{CommitQueue, Held, Ticket};
+use crate::output::{AT_ONCE_BYTES_MAX, KEPT_BYTES_MAX, Link, LinkTable};
+use crate::parcel::{Parcel, SharedMessage};
+use crate::unasked::{Ledger, Unasked};
 use holdfast_engine::Outcomes;
 use holdfast_memory::discard;
 use holdfast_platform::sync::lock;
@@ -18,7 +18,7 @@ const MOVED_BYTES: usize = 1 << 20;
 
 /// Answers gathered by one thread, per link.
 #[derive(Default)]
-pub(crate) struct Replies {
+pub struct Replies {
     version: u64,
     /// The workers' links as of `version`, and the frames for each. A node has one link per proxy
     /// worker, a few dozen at most, and neighbours in a batch mostly share a worker: a scan from
@@ -26,9 +26,9 @@ pub(crate) struct Replies {
     outputs: Vec<Gathered>,
     last: usize,
     /// Of the state that answers come from, ms since the Unix epoch.
-    pub(crate) moment_ms: u64,
+    pub moment_ms: u64,
     /// What its buffers may keep together, if it is one of many.
-    pub(crate) share_bytes: Option<usize>,
+    pub share_bytes: Option<usize>,
     ledger: Arc<Ledger>,
     /// Where an executor's held output goes.
     commit_queue: Arc<CommitQueue>,
@@ -72,13 +72,13 @@ impl Gathered {
 
 impl Replies {
     /// For an executor.
-    pub(crate) fn with_commit_queue(commit_queue: Arc<CommitQueue>) -> Self {
+    pub fn with_commit_queue(commit_queue: Arc<CommitQueue>) -> Self {
         Self { commit_queue, ..Self::default() }
     }
 
     /// What is appended from now on leaves only at the commit of this entry; without one, at the next flush.
     #[inline]
-    pub(crate) fn hold(&mut self, ticket: Option<Ticket>) {
+    pub fn hold(&mut self, ticket: Option<Ticket>) {
         if ticket.is_some() && ticket != self.ticket {
             self.flush();
             self.ticket = ticket;
@@ -87,24 +87,25 @@ impl Replies {
     }
 
     /// See [`Self::hold`].
-    pub(crate) fn holding(&self) -> Option<Ticket> {
+    #[inline]
+    pub fn holding(&self) -> Option<Ticket> {
         self.ticket.filter(|_| self.is_holding)
     }
 
     /// The read with this tag has a held answer. If that is never sent, it is told to ask another primary.
-    pub(crate) fn note_held_read(&mut self, worker: WorkerId, tag: u64) {
+    pub fn note_held_read(&mut self, worker: WorkerId, tag: u64) {
         if let Some(out) = self.gathered(worker) {
             out.held_reads.push(tag);
         }
     }
 
     /// Has a request sent again later.
-    pub(crate) fn busy(&mut self, to: WorkerId, tag: u64) {
+    pub fn busy(&mut self, to: WorkerId, tag: u64) {
         self.answer(to, tag, AnswerStatus::Busy, &[]);
     }
 
     /// Looks whether links came or went. Called once per batch.
-    pub(crate) fn refresh(&mut self, table: &LinkTable) {
+    pub fn refresh(&mut self, table: &LinkTable) {
         let version = table.version.load(Ordering::Acquire);
         if version == self.version && !self.outputs.is_empty() {
             return;
@@ -117,7 +118,8 @@ impl Replies {
     }
 
     /// Appends an answer for a worker; dropped when it has no link here.
-    pub(crate) fn answer(&mut self, to: WorkerId, tag: u64, status: AnswerStatus, payload: &[u8]) {
+    #[inline]
+    pub fn answer(&mut self, to: WorkerId, tag: u64, status: AnswerStatus, payload: &[u8]) {
         if let Some(out) = self.output(to) {
             push_answer(out, tag, status, payload);
         }
@@ -125,7 +127,7 @@ impl Replies {
 
     /// Appends the answers of an entry, whose payloads are of no use afterwards. Long ones are not held twice: their pages go
     /// as they are copied.
-    pub(crate) fn answer_all(&mut self, outcomes: &mut Outcomes) {
+    pub fn answer_all(&mut self, outcomes: &mut Outcomes) {
         let Outcomes { completions, buf, .. } = outcomes;
         let payloads = completions.iter().map(|it| &it.range).filter(|range| !range.is_empty());
         let moves =
@@ -152,12 +154,12 @@ impl Replies {
         }
     }
 
-    pub(crate) fn not_primary(&mut self, to: WorkerId, tag: u64, term: Term, leader: NodeId) {
+    pub fn not_primary(&mut self, to: WorkerId, tag: u64, term: Term, leader: NodeId) {
         self.answer(to, tag, AnswerStatus::NotPrimary, &not_primary_payload(term, leader));
     }
 
     /// Hands everything to the links, or to the commit queue.
-    pub(crate) fn flush(&mut self) {
+    pub fn flush(&mut self) {
         let share_bytes =
             self.share_bytes.map_or(KEPT_BYTES_MAX, |bytes| bytes / self.outputs.len().max(1));
         for out in &mut self.outputs {
@@ -177,12 +179,13 @@ impl Replies {
     }
 
     /// The workers with a link.
-    pub(crate) fn workers(&self) -> Vec<WorkerId> {
+    pub fn workers(&self) -> Vec<WorkerId> {
         self.outputs.iter().map(|out| out.link.worker).collect()
     }
 
     /// The frames under way to a worker, to be extended with [`begin_answer`]; `None` without a link.
-    pub(crate) fn output(&mut self, worker: WorkerId) -> Option<&mut Vec<u8>> {
+    #[inline]
+    pub fn output(&mut self, worker: WorkerId) -> Option<&mut Vec<u8>> {
         let (moment_ms, is_holding) = (self.moment_ms, self.is_holding);
         let (link, parcel, told_ms) = self.gathered(worker)?.open(is_holding);
         if *told_ms != moment_ms && link.wants_moments.load(Ordering::Relaxed) {
@@ -192,8 +195,8 @@ impl Replies {
         Some(&mut parcel.frames)
     }
 
-    /// So much of a worker's output is [`unasked`](super::unasked).
-    pub(crate) fn count_unasked(&mut self, worker: WorkerId, bytes: usize) {
+    /// So much of a worker's output is [`Unasked`].
+    pub fn count_unasked(&mut self, worker: WorkerId, bytes: usize) {
         let is_holding = self.is_holding;
         if let Some((link, parcel, _)) = self.gathered(worker).map(|out| out.open(is_holding)) {
             parcel.unasked.add(&link.ledger, Unasked { to_send: bytes, held: bytes });
@@ -201,12 +204,12 @@ impl Replies {
     }
 
     /// For [`Self::send_shared`].
-    pub(crate) fn share(&self, frame: Vec<u8>) -> SharedMessage {
+    pub fn share(&self, frame: Vec<u8>) -> SharedMessage {
         SharedMessage::new(&self.ledger, frame)
     }
 
     /// Appends a message to a worker's output without a copy.
-    pub(crate) fn send_shared(&mut self, worker: WorkerId, message: &SharedMessage) {
+    pub fn send_shared(&mut self, worker: WorkerId, message: &SharedMessage) {
         let is_holding = self.is_holding;
         if let Some((link, parcel, _)) = self.gathered(worker).map(|out| out.open(is_holding)) {
             parcel.share(&link.ledger, message);
@@ -215,14 +218,14 @@ impl Replies {
 
     /// What is gathered by any executor or waits in links, for all workers.
     #[inline]
-    pub(crate) fn unasked(&self) -> Unasked {
+    pub fn unasked(&self) -> Unasked {
         self.ledger.sum()
     }
 
     /// Whether so many more bytes may be held for these receivers. Links that are far behind one of them are closed for that:
     /// their slowness is not to cost it its messages.
     #[inline]
-    pub(crate) fn make_room(
+    pub fn make_room(
         &mut self,
         bytes: usize,
         bytes_max: usize,
@@ -246,7 +249,7 @@ impl Replies {
     }
 
     /// Closes the link that has most to write of what is unasked.
-    pub(crate) fn close_slowest(&self) {
+    pub fn close_slowest(&self) {
         let backlogs = self.outputs.iter().map(|out| (out.link.unasked_backlog(), &out.link));
         if let Some((1.., link)) = backlogs.max_by_key(|(bytes, _)| *bytes) {
             close_for_messages(link);
@@ -256,11 +259,7 @@ impl Replies {
     /// The workers that can be given long replies which could also wait, while all links together may hold `bytes_max`. What the
     /// system has buffered for one that has stopped is lost with its link, so each has been heard since its last.
     /// `late_at`: the replies have waited long by this time. Other traffic must not keep them from a worker that keeps up.
-    pub(crate) fn workers_with_room(
-        &self,
-        bytes_max: usize,
-        late_at: Option<Duration>,
-    ) -> Vec<WorkerId> {
+    pub fn workers_with_room(&self, bytes_max: usize, late_at: Option<Duration>) -> Vec<WorkerId> {
         let bytes = |out: &Gathered| {
             out.len() + out.link.backlog() + out.link.at_writer.load(Ordering::Relaxed)
         };
@@ -277,22 +276,24 @@ impl Replies {
         self.outputs.iter().filter(has_room).map(|out| out.link.worker).collect()
     }
 
-    /// See [`Link::want_slow`].
-    pub(crate) fn wants_slow(&mut self, worker: WorkerId) -> bool {
+    /// Whether the worker understands `Response::Slow`.
+    pub fn wants_slow(&mut self, worker: WorkerId) -> bool {
         self.gathered(worker).is_some_and(|out| out.link.wants_slow.load(Ordering::Relaxed))
     }
 
-    /// See [`Link::want_nested_calls`].
-    pub(crate) fn wants_nested_calls(&mut self, worker: WorkerId) -> bool {
+    /// Whether the worker understands `Response::NestedCalls`.
+    pub fn wants_nested_calls(&mut self, worker: WorkerId) -> bool {
         self.gathered(worker).is_some_and(|out| out.link.wants_nested_calls.load(Ordering::Relaxed))
     }
 
     /// Bytes that wait to be written to a worker, or for a commit.
-    pub(crate) fn backlog(&mut self, worker: WorkerId) -> usize {
+    #[inline]
+    pub fn backlog(&mut self, worker: WorkerId) -> usize {
         self.commit_queue.len_bytes()
             + self.gathered(worker).map_or(0, |out| out.len() + out.link.backlog())
     }
 
+    #[inline]
     fn gathered(&mut self, worker: WorkerId) -> Option<&mut Gathered> {
         if self.outputs.get(self.last).is_none_or(|out| out.link.worker != worker) {
             self.last = self.outputs.iter().position(|out| out.link.worker == worker)?;
@@ -308,6 +309,7 @@ fn close_for_messages(link: &Link) {
     }
 }
 
+#[inline]
 fn push_answer(out: &mut Vec<u8>, tag: u64, status: AnswerStatus, payload: &[u8]) {
     push_prefix(out, tag, status, payload.len());
     out.extend_from_slice(payload);
@@ -324,16 +326,18 @@ fn push_prefix(out: &mut Vec<u8>, tag: u64, status: AnswerStatus, payload_len: u
 }
 
 /// Begins an answer whose payload the caller appends; returns where it begins.
-pub(crate) fn begin_answer(out: &mut Vec<u8>, tag: u64) -> usize {
+#[inline]
+pub fn begin_answer(out: &mut Vec<u8>, tag: u64) -> usize {
     let start = out.len();
     push_answer(out, tag, AnswerStatus::Reply, &[]);
     start
 }
 
 /// In place of a reply that no frame holds.
-pub(crate) const TOO_LONG: &[u8] = b"-ERR the reply is too long\r\n";
+pub const TOO_LONG: &[u8] = b"-ERR the reply is too long\r\n";
 
-pub(crate) fn finish_answer(out: &mut Vec<u8>, start: usize, mut status: AnswerStatus) {
+#[inline]
+pub fn finish_answer(out: &mut Vec<u8>, start: usize, mut status: AnswerStatus) {
     if out.len() - start - 4 > FRAME_LEN_MAX {
         // It would break the link, and be asked for again.
         out.truncate(start + ANSWER_PREFIX_LEN);
@@ -345,14 +349,15 @@ pub(crate) fn finish_answer(out: &mut Vec<u8>, start: usize, mut status: AnswerS
     out[start + ANSWER_PREFIX_LEN - 1] = status as u8;
 }
 
-pub(crate) fn abandon_answer(out: &mut Vec<u8>, start: usize) {
+#[inline]
+pub fn abandon_answer(out: &mut Vec<u8>, start: usize) {
     out.truncate(start);
 }
 
 /// The kind byte of an answer frame; a test compares with the codec's.
 const ANSWER_KIND: u8 = 67;
 
-pub(crate) fn not_primary_payload(term: Term, leader: NodeId) -> [u8; 16] {
+pub fn not_primary_payload(term: Term, leader: NodeId) -> [u8; 16] {
     let mut payload = [0; 16];
     payload[..8].copy_from_slice(&term.0.to_le_bytes());
     payload[8..].copy_from_slice(&leader.0.to_le_bytes());

@@ -1,17 +1,12 @@
 //! Answers on their way to the proxies: one output buffer per link.
 //!
-//! An executor collects the answers of a batch in a [`Replies`], then hands each link its part, which it
+//! An executor collects the answers of a batch in a [`Replies`](crate::Replies), then hands each link its part, which it
 //! writes to the connection itself if nothing else waits there: that is cheaper than to wake the link's
 //! writer. What the connection does not take at once gathers for the writer.
 
-mod commit_queue;
-mod parcel;
-mod replies;
-pub(crate) mod subscribers;
-mod unasked;
-
-use crate::link::subscribers::Subscribers;
-pub(crate) use commit_queue::{CommitQueue, Ticket};
+use crate::parcel::Parcel;
+use crate::subscribers::Subscribers;
+use crate::unasked::Ledger;
 use holdfast_memory::waiting_bytes_max;
 use holdfast_platform::faults::{self, Point};
 use holdfast_platform::mtls::WriteHalf;
@@ -19,24 +14,18 @@ use holdfast_platform::sync::lock;
 use holdfast_proto::frame::Response;
 use holdfast_proto::ids::WorkerId;
 use holdfast_proto::topology::Founding;
-use parcel::Parcel;
-pub(crate) use parcel::SharedMessage;
-pub(crate) use replies::{
-    Replies, TOO_LONG, abandon_answer, begin_answer, finish_answer, not_primary_payload,
-};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::Notify;
-use unasked::Ledger;
 
 /// A link whose proxy reads so slowly that this much gathers is closed: the proxy connects again
 /// and repeats what it still wants. Four times the largest value.
 const BACKLOG_BYTES_MAX: usize = 2 * 1024 * 1024 * 1024;
 
 /// More than this is left to the writer: to copy it takes longer than to wake that.
-const AT_ONCE_BYTES_MAX: usize = 64 * 1024;
+pub(crate) const AT_ONCE_BYTES_MAX: usize = 64 * 1024;
 
 /// Workers ping four times a second.
 const HEARD_WITHIN: Duration = Duration::from_secs(2);
@@ -86,26 +75,26 @@ impl Output {
 }
 
 /// The sending half of one link.
-pub(crate) struct Link {
+pub struct Link {
     id: u64,
-    worker: WorkerId,
+    pub(crate) worker: WorkerId,
     out: Mutex<Output>,
     /// Bytes in `out`, to be read without the lock.
     backlog: AtomicUsize,
     /// Of the parcel that the writer has.
-    at_writer: AtomicUsize,
-    /// What the writer has still to write that is [`unasked`].
+    pub(crate) at_writer: AtomicUsize,
+    /// What the writer has still to write that is [unasked](crate::unasked).
     unasked_at_writer: AtomicUsize,
-    ledger: Arc<Ledger>,
+    pub(crate) ledger: Arc<Ledger>,
     /// Until when it counts as heard, ms of the monotonic clock.
     heard_until_ms: AtomicU64,
     has_pinged: AtomicBool,
     /// Nothing has come since it was given a long parcel.
-    is_unheard_since_long: AtomicBool,
+    pub(crate) is_unheard_since_long: AtomicBool,
     closed: AtomicBool,
-    wants_moments: AtomicBool,
-    wants_slow: AtomicBool,
-    wants_nested_calls: AtomicBool,
+    pub(crate) wants_moments: AtomicBool,
+    pub(crate) wants_slow: AtomicBool,
+    pub(crate) wants_nested_calls: AtomicBool,
     changed: Notify,
     ended: Notify,
 }
@@ -116,7 +105,7 @@ pub(crate) const KEPT_BYTES_MAX: usize = 4 << 20;
 const KEPT_BYTES_MIN: usize = 32 << 10;
 
 /// Empties a buffer that is used again, and has this share of the memory.
-pub(crate) fn empty(buffer: &mut Vec<u8>, share_bytes: usize) {
+pub fn empty(buffer: &mut Vec<u8>, share_bytes: usize) {
     if buffer.capacity() > share_bytes.clamp(KEPT_BYTES_MIN, KEPT_BYTES_MAX) {
         *buffer = Vec::new();
     }
@@ -152,7 +141,7 @@ impl Link {
     }
 
     /// Has a parcel leave behind those that wait. It is left empty, with a buffer that has this share of the memory.
-    fn push(&self, parcel: &mut Parcel, share_bytes: usize) {
+    pub(crate) fn push(&self, parcel: &mut Parcel, share_bytes: usize) {
         if !parcel.is_empty() {
             let mut out = lock(&self.out);
             out.write_at_once(parcel);
@@ -166,7 +155,7 @@ impl Link {
     }
 
     /// It is the writer that writes this one, which has a turn after its thread's present one.
-    pub(crate) fn push_for_writer(&self, response: &Response) {
+    pub fn push_for_writer(&self, response: &Response) {
         let mut out = lock(&self.out);
         out.idle = None;
         self.push_to(out, &mut parcel_of(response));
@@ -198,7 +187,7 @@ impl Link {
     }
 
     /// Its worker is told [`Response::Moment`]s from now on.
-    pub(crate) fn want_moments(&self) {
+    pub fn want_moments(&self) {
         self.wants_moments.store(true, Ordering::Relaxed);
     }
 
@@ -213,13 +202,13 @@ impl Link {
     }
 
     /// Something has come behind the hello, so the worker has had the answer to that.
-    pub(crate) fn hear(&self, now: Duration) {
+    pub fn hear(&self, now: Duration) {
         self.heard_until_ms.store((now + HEARD_WITHIN).as_millis() as u64, Ordering::Relaxed);
         self.is_unheard_since_long.store(false, Ordering::Relaxed);
     }
 
     /// Its worker pings, and will go on doing so.
-    pub(crate) fn note_ping(&self) {
+    pub fn note_ping(&self) {
         self.has_pinged.store(true, Ordering::Relaxed);
     }
 
@@ -237,11 +226,11 @@ impl Link {
         (now.as_millis() as u64) < self.heard_until_ms.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn id(&self) -> u64 {
+    pub fn id(&self) -> u64 {
         self.id
     }
 
-    pub(crate) fn push_response(&self, response: &Response) {
+    pub fn push_response(&self, response: &Response) {
         self.push(&mut parcel_of(response), KEPT_BYTES_MAX);
     }
 
@@ -287,9 +276,8 @@ impl Link {
         parcel.send(write).await
     }
 
-    /// [`Link::take`] without waiting: what has gathered, and whether the link is closed.
-    #[cfg(any(test, feature = "simulation"))]
-    pub(crate) fn try_take(&self) -> (Vec<u8>, bool) {
+    /// Takes what has gathered, and says whether the link is closed. For a link without a connection, as in a simulation.
+    pub fn try_take(&self) -> (Vec<u8>, bool) {
         let (mut out, mut taken) = (lock(&self.out), Parcel::default());
         let last = std::mem::take(&mut out.last);
         for mut parcel in out.earlier.drain(..).chain([last]) {
@@ -306,16 +294,16 @@ impl Link {
         bytes
     }
 
-    /// What it has still to write that is [`unasked`].
-    fn unasked_backlog(&self) -> usize {
+    /// What it has still to write that is [unasked](crate::unasked).
+    pub(crate) fn unasked_backlog(&self) -> usize {
         lock(&self.out).sum(Parcel::unasked_bytes) + self.unasked_at_writer.load(Ordering::Relaxed)
     }
 
-    fn is_closed(&self) -> bool {
+    pub(crate) fn is_closed(&self) -> bool {
         self.closed.load(Ordering::Acquire)
     }
 
-    pub(crate) fn backlog(&self) -> usize {
+    pub fn backlog(&self) -> usize {
         self.backlog.load(Ordering::Relaxed)
     }
 
@@ -335,12 +323,12 @@ impl Link {
 
 /// The current link of each proxy worker; the latest Hello wins.
 #[derive(Default)]
-pub(crate) struct LinkTable {
+pub struct LinkTable {
     /// What the workers have registered on these links.
-    pub(crate) subscribers: Subscribers,
-    ledger: Arc<Ledger>,
-    links: Mutex<BTreeMap<WorkerId, Arc<Link>>>,
-    version: AtomicU64,
+    pub subscribers: Subscribers,
+    pub(crate) ledger: Arc<Ledger>,
+    pub(crate) links: Mutex<BTreeMap<WorkerId, Arc<Link>>>,
+    pub(crate) version: AtomicU64,
     ids: AtomicU64,
     /// Version of the cluster's metadata that this node acts by.
     follows: AtomicU64,
@@ -350,7 +338,7 @@ pub(crate) struct LinkTable {
 
 impl LinkTable {
     /// Makes the new link of a worker and closes its former one.
-    pub(crate) fn open(&self, worker: WorkerId) -> Arc<Link> {
+    pub fn open(&self, worker: WorkerId) -> Arc<Link> {
         let id = self.ids.fetch_add(1, Ordering::Relaxed) + 1;
         let link = Link::new(id, worker, Arc::clone(&self.ledger));
         let former = lock(&self.links).insert(worker, Arc::clone(&link));
@@ -363,7 +351,7 @@ impl LinkTable {
     }
 
     /// Forgets a link, unless its worker has a newer one.
-    pub(crate) fn remove(&self, link: &Link) {
+    pub fn remove(&self, link: &Link) {
         link.close();
         self.subscribers.close(link.worker, link.id);
         let mut links = lock(&self.links);
@@ -375,7 +363,7 @@ impl LinkTable {
     }
 
     /// The executors have been given the settings of this version of the metadata.
-    pub(crate) fn follow(&self, version: u64) {
+    pub fn follow(&self, version: u64) {
         // Ahead of the broadcast: a link that opens meanwhile hears of it in one way or the other.
         if self.follows.fetch_max(version, Ordering::SeqCst) < version {
             self.broadcast(&Response::Follows { version });
@@ -383,11 +371,11 @@ impl LinkTable {
     }
 
     /// Before any replica is opened.
-    pub(crate) fn set_founding(&self, founding: Founding) {
+    pub fn set_founding(&self, founding: Founding) {
         self.founding.store(founding.0, Ordering::SeqCst);
     }
 
-    pub(crate) fn founding(&self) -> Founding {
+    pub fn founding(&self) -> Founding {
         Founding(self.founding.load(Ordering::SeqCst))
     }
 
@@ -395,22 +383,22 @@ impl LinkTable {
         self.follows.load(Ordering::SeqCst)
     }
 
-    pub(crate) fn count(&self) -> usize {
+    pub fn count(&self) -> usize {
         lock(&self.links).len()
     }
 
     /// Without those that a relay keeps open while it passes nothing on.
-    pub(crate) fn count_heard(&self, now: Duration) -> usize {
+    pub fn count_heard(&self, now: Duration) -> usize {
         lock(&self.links).values().filter(|link| link.is_heard(now)).count()
     }
 
     /// For telling one link of a state whose changes are broadcast.
-    pub(crate) fn between_broadcasts(&self, tell: impl FnOnce()) {
+    pub fn between_broadcasts(&self, tell: impl FnOnce()) {
         let _held = lock(&self.links);
         tell();
     }
 
-    pub(crate) fn broadcast(&self, response: &Response) {
+    pub fn broadcast(&self, response: &Response) {
         for link in lock(&self.links).values() {
             link.push_response(response);
         }
@@ -432,7 +420,8 @@ mod tests {
     fn messages_do_not_wait_in_a_node_that_is_short_of_memory() {
         let is_too_long = |unasked_bytes, max| {
             let mut last = Parcel::of(vec![0; 9 << 20]);
-            last.unasked.add(&Arc::default(), unasked::Unasked { to_send: unasked_bytes, held: 0 });
+            last.unasked
+                .add(&Arc::default(), crate::unasked::Unasked { to_send: unasked_bytes, held: 0 });
             Output { last, ..Output::default() }.is_too_long(max)
         };
         assert!(is_too_long(9 << 20, 8 << 20));

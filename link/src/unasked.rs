@@ -9,21 +9,21 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 /// A [`Ledger`] hears of a [`Charge`] in such steps: most never have as much.
 const STEP_BYTES: usize = 16 << 10;
 
-/// Bytes.
+/// Bytes of output that workers have not asked for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Unasked {
+pub struct Unasked {
     /// A message that links share counts for each of them.
-    pub(crate) to_send: usize,
+    pub to_send: usize,
     /// It counts once.
-    pub(crate) held: usize,
+    pub held: usize,
 }
 
 /// The sum of a node's charges.
-pub(super) struct Ledger {
+pub(crate) struct Ledger {
     to_send: AtomicUsize,
     held: AtomicUsize,
     /// For all output that waits, asked for or not.
-    pub(super) account: Account,
+    pub(crate) account: Account,
 }
 
 impl Default for Ledger {
@@ -35,7 +35,7 @@ impl Default for Ledger {
 
 impl Ledger {
     #[inline]
-    pub(super) fn sum(&self) -> Unasked {
+    pub(crate) fn sum(&self) -> Unasked {
         let [to_send, held] = [&self.to_send, &self.held].map(|it| it.load(Ordering::Relaxed));
         Unasked { to_send, held }
     }
@@ -43,7 +43,7 @@ impl Ledger {
 
 /// Counts for as long as it lives.
 #[derive(Default)]
-pub(super) struct Charge {
+pub(crate) struct Charge {
     bytes: Unasked,
     /// What the ledger has of it.
     noted: Unasked,
@@ -52,7 +52,7 @@ pub(super) struct Charge {
 
 impl Charge {
     /// For memory that no link has to itself.
-    pub(super) fn of_shared(ledger: &Arc<Ledger>, held: usize) -> Self {
+    pub(crate) fn of_shared(ledger: &Arc<Ledger>, held: usize) -> Self {
         let bytes = Unasked { to_send: 0, held };
         let mut charge =
             Self { bytes, noted: Unasked::default(), ledger: Some(Arc::clone(ledger)) };
@@ -61,12 +61,12 @@ impl Charge {
     }
 
     #[inline]
-    pub(super) fn bytes(&self) -> Unasked {
+    pub(crate) fn bytes(&self) -> Unasked {
         self.bytes
     }
 
     #[inline]
-    pub(super) fn add(&mut self, ledger: &Arc<Ledger>, more: Unasked) {
+    pub(crate) fn add(&mut self, ledger: &Arc<Ledger>, more: Unasked) {
         self.bytes.to_send += more.to_send;
         self.bytes.held += more.held;
         if self.bytes.to_send >= self.noted.to_send + STEP_BYTES {
@@ -76,7 +76,7 @@ impl Charge {
     }
 
     /// A shared message has been written.
-    pub(super) fn note_sent(&mut self, bytes: usize) {
+    pub(crate) fn note_sent(&mut self, bytes: usize) {
         self.bytes.to_send -= bytes;
         if self.bytes.to_send + STEP_BYTES <= self.noted.to_send {
             self.note();

@@ -21,7 +21,7 @@ type Receivers = SmallVec<(WorkerId, u32), 2>;
 const PATTERNS_AT_A_TIME: usize = 512;
 
 #[derive(Default)]
-pub(crate) struct Subscribers {
+pub struct Subscribers {
     table: RwLock<Table>,
     /// Held by who waits to change the table. A reader that lets go and comes again at once would always be first.
     turnstile: Mutex<()>,
@@ -66,7 +66,7 @@ impl Subscribers {
     }
 
     /// Takes over what a link registers.
-    pub(crate) fn register(
+    pub fn register(
         &self,
         worker: WorkerId,
         link: u64,
@@ -102,7 +102,7 @@ impl Subscribers {
 
     /// Appends the workers with a client that receives a message on `channel`, each once, with the
     /// number of deliveries. Without an `allowance` patterns are left out.
-    pub(crate) fn receivers(
+    pub fn receivers(
         &self,
         channel: &[u8],
         sharded: bool,
@@ -137,33 +137,28 @@ impl Subscribers {
         }
     }
 
-    pub(crate) fn any_prefix(&self) -> bool {
+    pub fn any_prefix(&self) -> bool {
         self.any_prefix.load(Ordering::Acquire)
     }
 
-    pub(crate) fn any_monitor(&self) -> bool {
+    pub fn any_monitor(&self) -> bool {
         self.any_monitor.load(Ordering::Acquire)
     }
 
     /// Does the worker want to know what its clients' scripts run?
-    pub(crate) fn monitors(&self, worker: WorkerId) -> bool {
+    pub fn monitors(&self, worker: WorkerId) -> bool {
         let table = read(&self.table);
         let monitors = &table.names[Topic::Monitor as usize];
         monitors.values().flatten().any(|(known, _)| *known == worker)
     }
 
     /// Are clients paused (CLIENT PAUSE)? The data are to stay as they are meanwhile.
-    pub(crate) fn is_paused(&self) -> bool {
+    pub fn is_paused(&self) -> bool {
         self.paused.load(Ordering::Acquire)
     }
 
     /// Appends the workers that are told of every change of this key, each once; `steps` as for [`prefixes_of`].
-    pub(crate) fn prefix_receivers(
-        &self,
-        key: &[u8],
-        steps: &mut usize,
-        out: &mut SmallVec<WorkerId, 2>,
-    ) {
+    pub fn prefix_receivers(&self, key: &[u8], steps: &mut usize, out: &mut SmallVec<WorkerId, 2>) {
         if !self.any_prefix() {
             return;
         }
@@ -178,7 +173,7 @@ impl Subscribers {
     }
 
     /// PUBSUB CHANNELS and SHARDCHANNELS; `None` if the pattern takes too long.
-    pub(crate) fn channels(&self, sharded: bool, pattern: Option<&[u8]>) -> Option<Vec<Box<[u8]>>> {
+    pub fn channels(&self, sharded: bool, pattern: Option<&[u8]>) -> Option<Vec<Box<[u8]>>> {
         let topic = if sharded { Topic::ShardChannel } else { Topic::Channel };
         let (table, search) = (read(&self.table), glob::Search::of_names());
         let names = table.names[topic as usize]
@@ -190,7 +185,7 @@ impl Subscribers {
     }
 
     /// Clients subscribed to a channel, patterns apart (PUBSUB NUMSUB).
-    pub(crate) fn count(&self, sharded: bool, channel: &[u8]) -> u64 {
+    pub fn count(&self, sharded: bool, channel: &[u8]) -> u64 {
         let topic = if sharded { Topic::ShardChannel } else { Topic::Channel };
         let table = read(&self.table);
         let receivers = table.names[topic as usize].get(channel);
@@ -198,7 +193,7 @@ impl Subscribers {
     }
 
     /// Different names of a kind.
-    pub(crate) fn names(&self, topic: Topic) -> usize {
+    pub fn names(&self, topic: Topic) -> usize {
         read(&self.table).names[topic as usize].len()
     }
 }

@@ -3,8 +3,8 @@
 //! The executor adds to it and the consensus loop releases it, so a reply leaves at its commit even while the executor
 //! is within a long script. Whoever sends holds the lock, which keeps the output of a shard in order.
 
-use super::parcel::Parcel;
-use super::{KEPT_BYTES_MAX, Link};
+use crate::output::{KEPT_BYTES_MAX, Link};
+use crate::parcel::Parcel;
 use holdfast_platform::sync::lock;
 use holdfast_proto::frame::{AnswerStatus, Response};
 use holdfast_proto::ids::{LogIndex, Term};
@@ -14,21 +14,21 @@ use std::sync::{Arc, Mutex};
 
 /// The entry whose commit releases some output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Ticket {
-    pub(crate) term: Term,
-    pub(crate) index: LogIndex,
+pub struct Ticket {
+    pub term: Term,
+    pub index: LogIndex,
 }
 
 /// What waits for one link.
-pub(super) struct Held {
-    pub(super) link: Arc<Link>,
-    pub(super) parcel: Parcel,
+pub(crate) struct Held {
+    pub(crate) link: Arc<Link>,
+    pub(crate) parcel: Parcel,
     /// The tags of the reads that it answers. The consensus loop knows those of the writes.
-    pub(super) reads: Vec<u64>,
+    pub(crate) reads: Vec<u64>,
 }
 
 #[derive(Default)]
-pub(crate) struct CommitQueue {
+pub struct CommitQueue {
     state: Mutex<State>,
     bytes: AtomicUsize,
 }
@@ -46,13 +46,13 @@ struct State {
 
 impl CommitQueue {
     /// The replica begins to serve.
-    pub(crate) fn open(&self, term: Term) {
+    pub fn open(&self, term: Term) {
         let mut state = lock(&self.state);
         (state.term, state.committed) = (term, LogIndex(0));
     }
 
     /// The replica has lost the leadership, and with it the right to say what it has seen. Readers are sent elsewhere.
-    pub(crate) fn close(&self, redirection: [u8; 16]) {
+    pub fn close(&self, redirection: [u8; 16]) {
         let mut state = lock(&self.state);
         (state.term, state.redirection) = (Term(0), redirection);
         state.held.drain(..).for_each(|(_, held)| held.refuse(&redirection));
@@ -60,7 +60,7 @@ impl CommitQueue {
     }
 
     /// The log is committed up to `index`.
-    pub(crate) fn commit(&self, index: LogIndex) {
+    pub fn commit(&self, index: LogIndex) {
         let mut state = lock(&self.state);
         state.committed = index;
         while let Some((_, held)) = state.held.pop_front_if(|(at, _)| *at <= index) {
@@ -69,7 +69,7 @@ impl CommitQueue {
         }
     }
 
-    pub(super) fn hold(&self, ticket: Ticket, held: Held) {
+    pub(crate) fn hold(&self, ticket: Ticket, held: Held) {
         let mut state = lock(&self.state);
         if ticket.term != state.term {
             held.refuse(&state.redirection);
@@ -83,7 +83,7 @@ impl CommitQueue {
     }
 
     /// Of all that waits.
-    pub(crate) fn len_bytes(&self) -> usize {
+    pub fn len_bytes(&self) -> usize {
         self.bytes.load(Ordering::Relaxed)
     }
 }

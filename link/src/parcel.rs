@@ -1,6 +1,6 @@
 //! Frames for one link, among which stand long messages that it shares with others.
 
-use super::unasked::{Charge, Ledger, Unasked};
+use crate::unasked::{Charge, Ledger, Unasked};
 use holdfast_memory::pool::Reservation;
 use std::io;
 use std::sync::Arc;
@@ -13,13 +13,13 @@ const RESERVED_BYTES_MIN: usize = 256 << 10;
 
 /// The frame of a message for several links.
 #[derive(Clone)]
-pub(crate) struct SharedMessage(Arc<(Vec<u8>, Charge)>);
+pub struct SharedMessage(Arc<(Vec<u8>, Charge)>);
 
 impl SharedMessage {
     /// What it takes in each link.
-    pub(crate) const PLACE_BYTES: usize = size_of::<(usize, Self)>();
+    pub const PLACE_BYTES: usize = size_of::<(usize, Self)>();
 
-    pub(super) fn new(ledger: &Arc<Ledger>, frame: Vec<u8>) -> Self {
+    pub(crate) fn new(ledger: &Arc<Ledger>, frame: Vec<u8>) -> Self {
         let charge = Charge::of_shared(ledger, frame.capacity() + size_of::<(Vec<u8>, Charge)>());
         Self(Arc::new((frame, charge)))
     }
@@ -37,24 +37,24 @@ pub(crate) struct Parcel {
     /// Each with its place in `frames`.
     shared: Vec<(usize, SharedMessage)>,
     shared_bytes: usize,
-    pub(super) unasked: Charge,
+    pub(crate) unasked: Charge,
     /// For `frames`.
     reservation: Option<Reservation>,
 }
 
 impl Parcel {
-    pub(super) fn of(frames: Vec<u8>) -> Self {
+    pub(crate) fn of(frames: Vec<u8>) -> Self {
         Self { frames, ..Self::default() }
     }
 
     /// What its link has to write.
     #[inline]
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.frames.len() + self.shared_bytes
     }
 
     #[inline]
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
@@ -62,7 +62,7 @@ impl Parcel {
         self.unasked.bytes().to_send
     }
 
-    pub(super) fn share(&mut self, ledger: &Arc<Ledger>, message: &SharedMessage) {
+    pub(crate) fn share(&mut self, ledger: &Arc<Ledger>, message: &SharedMessage) {
         let to_send = message.frame().len();
         self.shared.push((self.frames.len(), message.clone()));
         self.shared_bytes += to_send;
@@ -71,7 +71,7 @@ impl Parcel {
 
     /// It is about to wait, for a commit or in a link.
     #[inline]
-    pub(super) fn reserve(&mut self, ledger: &Ledger) {
+    pub(crate) fn reserve(&mut self, ledger: &Ledger) {
         if self.frames.len() >= RESERVED_BYTES_MIN {
             let reservation = self.reservation.get_or_insert_with(|| ledger.account.reserve(0));
             reservation.resize(self.frames.len() as u64);
@@ -79,7 +79,7 @@ impl Parcel {
     }
 
     /// Takes all of `other`, which keeps a buffer.
-    pub(super) fn append(&mut self, ledger: &Arc<Ledger>, other: &mut Self) {
+    pub(crate) fn append(&mut self, ledger: &Arc<Ledger>, other: &mut Self) {
         let before = self.frames.len();
         if before == 0 {
             std::mem::swap(&mut self.frames, &mut other.frames);
@@ -95,14 +95,14 @@ impl Parcel {
 
     /// Leaves only the buffer, empty.
     #[inline]
-    pub(super) fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.frames.clear();
         (self.shared, self.shared_bytes, self.unasked) = Default::default();
     }
 
     /// Copies the shared messages into `frames`.
     #[inline]
-    pub(super) fn unshare(&mut self) {
+    pub(crate) fn unshare(&mut self) {
         if self.shared.is_empty() {
             return;
         }
@@ -117,7 +117,7 @@ impl Parcel {
 
     /// Gives everything to `write`, with how much that is unasked has not been given before. Each shared message is let go
     /// at once.
-    pub(super) async fn send(
+    pub(crate) async fn send(
         &mut self,
         mut write: impl AsyncFnMut(&[u8], usize) -> io::Result<()>,
     ) -> io::Result<()> {

@@ -1,0 +1,33 @@
+//! A node's end of the links to the proxies' workers. It knows frames and connections, and nothing of Raft.
+//!
+//! | Module | Job |
+//! | --- | --- |
+//! | [`server`] | Accepts connections, checks their hellos, and writes to them |
+//! | `output` | Each worker's link, and what waits to be written to it |
+//! | `replies` | What one thread gathers for all links |
+//! | `commit_queue` | Output that waits for the commit of a log entry |
+//! | `parcel`, `unasked` | Buffers, messages that several links share, and their accounting |
+//! | `subscribers` | What the workers have subscribed to |
+//!
+//! What is read from a link is the node's matter (`node/src/server/link.rs`). The frames are in `proto`.
+//!
+//! Hot path: every reply passes here. An answer is appended to a buffer, without a lock or an allocation of its own.
+
+#![forbid(unsafe_code)]
+
+mod commit_queue;
+mod output;
+mod parcel;
+mod replies;
+pub mod server;
+mod subscribers;
+mod unasked;
+
+pub use commit_queue::{CommitQueue, Ticket};
+pub use output::{Link, LinkTable, empty};
+pub use parcel::SharedMessage;
+pub use replies::{
+    Replies, TOO_LONG, abandon_answer, begin_answer, finish_answer, not_primary_payload,
+};
+pub use subscribers::Subscribers;
+pub use unasked::Unasked;
