@@ -13,9 +13,11 @@
 //! which ones have had their time, [`archive`] what lies between them. Around them, [`store`] is the folder or the bucket and [`transfer`] moves one
 //! object there or back. [`rebuild`] makes a shard of them again, and [`drill`] proves that it can.
 //! [`search`], [`export`] and [`deletion`] are what operators do, from the command line and from the dashboard.
+//! [`agent`] is what a node does for the sentinels.
 
 #![forbid(unsafe_code)]
 
+pub mod agent;
 pub mod archive;
 pub mod config;
 pub mod configuration;

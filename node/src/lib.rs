@@ -27,7 +27,6 @@
 //! | `shared` | what the threads tell and show each other |
 //! | `raft` | the consensus loops |
 //! | `shard` | a replica's executor: primary, follower, repair, checkpoints |
-//! | `backup` | uploads, the log's archive, restores |
 //! | [`config`] | the configuration file |
 //! | `host` | opens, watches and closes replicas |
 //! | `server` | links, control requests, heartbeats, metrics |
@@ -35,7 +34,6 @@
 
 #![forbid(unsafe_code)]
 
-mod backup;
 pub mod config;
 mod host;
 mod hosting;

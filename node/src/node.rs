@@ -1,6 +1,5 @@
 //! The life of a node: open the data directory, bind, register, start the threads, stop.
 
-use crate::backup::Backups;
 use crate::config::{Config, sync_policy};
 use crate::host::age::{self, Age, Inquiry};
 use crate::host::gossip;
@@ -24,6 +23,7 @@ use crate::storage::marker;
 use crate::storage::topology_cache;
 use anyhow::Context;
 use bytes::Bytes;
+use holdfast_backup::agent::Backups;
 use holdfast_consensus::log::side_record::{SideRecord, boot_id};
 use holdfast_consensus::log::writer::{LogWriter, LogWriterConfig};
 use holdfast_consensus::transport::{Transport, TransportConfig};
@@ -238,7 +238,11 @@ impl Node {
         if let Some(inquiry) = cluster.inquiry.take() {
             control.spawn(age::run(Arc::clone(&shared), age, inquiry));
         }
-        let backups = Arc::new(Backups::new(config.backup, config.secret_file.as_deref()));
+        let backups = Arc::new(Backups::new(
+            &config.cluster_id.0,
+            config.backup,
+            config.secret_file.as_deref(),
+        ));
         let threads = Supervised::new(shared.stop.clone());
         let starter = Starter { start, shared, backups, data, control, bound, threads };
         starter.start(cluster, log, stored)
@@ -570,7 +574,10 @@ impl Starter {
                 topology: cluster.topology.clone(),
                 opened: Mutex::default(),
                 waiting: Mutex::default(),
-                restores: Admission::new(crate::backup::restore::BUFFER_BYTES, Admission::PATIENCE),
+                restores: Admission::new(
+                    holdfast_backup::agent::restore::BUFFER_BYTES,
+                    Admission::PATIENCE,
+                ),
                 short_of_memory: Mutex::default(),
                 loads: Admission::new(
                     crate::storage::loads::BUFFER_BYTES,

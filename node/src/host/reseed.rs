@@ -4,11 +4,10 @@
 //! replicas leave their data untouched until it has served: if it never does, `recover` offers those.
 
 use crate::host::RETAKE_TIMEOUT;
-use crate::shared::messages::{ShardHandle, ToExecutor};
+use crate::shared::messages::ShardHandle;
 use holdfast_proto::v1;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use tokio::sync::oneshot;
 
 /// Between looks at whether the log has recorded a checkpoint.
 const RECORDED_POLL: Duration = Duration::from_millis(10);
@@ -25,8 +24,7 @@ pub(crate) async fn save_source(topology: &v1::Topology, handle: &ShardHandle) {
     {
         return;
     }
-    let (answer, taken) = oneshot::channel();
-    handle.executor.send(ToExecutor::Checkpoint(Some(answer)));
+    let taken = handle.take_checkpoint();
     let recorded = async {
         let index = taken.await.ok()?;
         while shared.checkpoints.recorded_index.load(Ordering::Relaxed) < index.0 {

@@ -1,13 +1,12 @@
 //! The services that sentinels and other nodes call: orders, and checkpoints to fetch.
 
-use crate::backup::archive;
-use crate::backup::{self, Backups};
+use super::backup::{self, BackedUp};
 use crate::server::move_orders;
 use crate::shared::NodeShared;
-use crate::shared::messages::{HostEvent, ToConsensus, ToExecutor};
-use crate::storage::checkpoint_disk::CheckpointEvent;
+use crate::shared::messages::{HostEvent, ShardHandle, ToConsensus};
 use crate::storage::checkpoint_files::{self, CheckpointFile};
 use crate::storage::data_dir::DataDir;
+use holdfast_backup::agent::{Backups, StoreService};
 use holdfast_platform::config_file::{same_secret, to_hex};
 use holdfast_platform::mtls::{Role, grpc};
 use holdfast_proto::ids::{LogIndex, ShardId};
@@ -60,13 +59,26 @@ pub(crate) struct Handlers {
 }
 
 impl Handlers {
-    #[allow(clippy::result_large_err)] // Tonic's error type.
-    pub(crate) fn check(&self, secret: &[u8]) -> Result<(), Status> {
+    fn check(&self, secret: &[u8]) -> Result<(), Status> {
         if same_secret(secret, &self.node.secret) {
             return Ok(());
         }
         let cluster = to_hex(&self.node.cluster_id);
         Err(Status::permission_denied(format!("wrong secret for cluster {cluster}")))
+    }
+
+    /// The replica that a request with this secret is about.
+    fn replica(&self, secret: &[u8], shard: u32) -> Result<ShardHandle, Status> {
+        self.check(secret)?;
+        self.node
+            .shards
+            .get(ShardId(shard))
+            .ok_or_else(|| Status::not_found("no such replica here"))
+    }
+
+    fn backed_up(&self, secret: &[u8], shard: u32) -> Result<Arc<BackedUp>, Status> {
+        let (log, folder) = (self.node.log.clone(), self.data.shard_dir(shard));
+        Ok(Arc::new(BackedUp { handle: self.replica(secret, shard)?, log, folder }))
     }
 }
 
@@ -137,11 +149,7 @@ impl NodeControl for Handlers {
         request: Request<v1::CheckpointRequest>,
     ) -> Result<Response<v1::CheckpointReply>, Status> {
         let request = request.into_inner();
-        self.check(&request.secret)?;
-        let handle = self.node.shards.get(ShardId(request.shard));
-        let handle = handle.ok_or_else(|| Status::not_found("no such replica here"))?;
-        let (answer, taken) = oneshot::channel();
-        handle.executor.send(ToExecutor::Checkpoint(Some(answer)));
+        let taken = self.replica(&request.secret, request.shard)?.take_checkpoint();
         match tokio::time::timeout(CHECKPOINT_TIMEOUT, taken).await {
             Ok(Ok(index)) => Ok(Response::new(v1::CheckpointReply { index: index.0 })),
             Ok(Err(_)) => Err(Status::unavailable("given up: see the log of the node")),
@@ -154,10 +162,7 @@ impl NodeControl for Handlers {
         request: Request<v1::ServedIndexRequest>,
     ) -> Result<Response<v1::ServedIndexReply>, Status> {
         let request = request.into_inner();
-        self.check(&request.secret)?;
-        let handle = self.node.shards.get(ShardId(request.shard));
-        let handle = handle.ok_or_else(|| Status::not_found("no such replica here"))?;
-        let served = backup::served_index(&handle).await;
+        let served = backup::served_index(&self.replica(&request.secret, request.shard)?).await;
         let (index, unix_ms) =
             served.ok_or_else(|| Status::unavailable("the shard's primary does not serve"))?;
         Ok(Response::new(v1::ServedIndexReply { index: index.0, unix_ms }))
@@ -169,7 +174,7 @@ impl NodeControl for Handlers {
     ) -> Result<Response<v1::VerifyBackupReply>, Status> {
         let request = request.into_inner();
         self.check(&request.secret)?;
-        let damage = self.backups.verify(&self.node, &request.backup).await?;
+        let damage = self.backups.verify(&request.backup).await?;
         Ok(Response::new(v1::VerifyBackupReply { damage }))
     }
 
@@ -178,13 +183,9 @@ impl NodeControl for Handlers {
         request: Request<v1::ArchiveLogRequest>,
     ) -> Result<Response<v1::ArchiveLogReply>, Status> {
         let request = request.into_inner();
-        self.check(&request.secret)?;
-        let handle = self.node.shards.get(ShardId(request.shard));
-        let handle = handle.ok_or_else(|| Status::not_found("no such replica here"))?;
+        let replica = self.backed_up(&request.secret, request.shard)?;
         let shards = self.topology.borrow().shards.len() as u32;
-        archive::archive(&self.backups, &self.node, handle, shards, request)
-            .await
-            .map(Response::new)
+        self.backups.archive_log(replica, shards, request).await.map(Response::new)
     }
 
     async fn store_shard(
@@ -192,12 +193,8 @@ impl NodeControl for Handlers {
         request: Request<v1::StoreShardRequest>,
     ) -> Result<Response<v1::StoreShardReply>, Status> {
         let request = request.into_inner();
-        self.check(&request.secret)?;
-        let shard = request.shard;
-        let handle = self.node.shards.get(ShardId(shard));
-        let handle = handle.ok_or_else(|| Status::not_found("no such replica here"))?;
-        let folder = self.data.shard_dir(shard);
-        self.backups.store_shard(&self.node, handle, folder, request).map(Response::new)
+        let replica = self.backed_up(&request.secret, request.shard)?;
+        self.backups.store_shard(self.node.node, replica, request).map(Response::new)
     }
 
     async fn archive_configuration(
@@ -209,8 +206,7 @@ impl NodeControl for Handlers {
         let changed =
             request.configuration.ok_or_else(|| Status::invalid_argument("it is empty"))?;
         let topology = Arc::clone(&self.topology.borrow());
-        let changed = self.backups.complete(&topology, changed);
-        self.backups.archive_configuration(&to_hex(&self.node.cluster_id), &changed).await?;
+        self.backups.archive_configuration(&topology, changed).await?;
         Ok(Response::new(v1::ArchiveConfigurationReply {}))
     }
 
@@ -218,14 +214,15 @@ impl NodeControl for Handlers {
         &self,
         request: Request<v1::StoreManifestRequest>,
     ) -> Result<Response<v1::StoreManifestReply>, Status> {
-        let mut request = request.into_inner();
+        let request = request.into_inner();
         self.check(&request.secret)?;
-        let backup = request.backup.take().ok_or_else(|| Status::invalid_argument("no backup"))?;
-        let topology = Arc::clone(&self.topology.borrow());
-        let manifest = backup::manifest_of(&self.node, &topology, backup, &request);
-        let configuration = request.configuration.map(|it| self.backups.complete(&topology, it));
+        let (topology, events) = (Arc::clone(&self.topology.borrow()), self.events.clone());
+        // Without a host the node is gone.
+        let report = move |kind, text| {
+            _ = events.send(HostEvent::Report { shard: ShardId::default(), kind, text })
+        };
         self.backups
-            .store_manifest(&self.node, manifest, configuration, request.keep, &self.events)
+            .store_manifest(&topology, request, self.node.clock.unix_us() / 1000, report)
             .await?;
         Ok(Response::new(v1::StoreManifestReply {}))
     }
@@ -252,26 +249,26 @@ impl CheckpointSource for Handlers {
             if let Some(handle) = handle
                 && handle.shared.checkpoints.recorded_index.load(Ordering::Relaxed) == index.0
             {
-                handle.executor.send(ToExecutor::CheckpointEvent(CheckpointEvent::Damaged(index)));
+                handle.report_damaged(index);
             }
             return Err(Status::not_found(format!("no checkpoint at {index}")));
         };
-        let executor = handle.map(|handle| handle.executor);
+
         let file =
             std::fs::File::open(checkpoint_files::rdb_path(&folder, index)).map_err(|error| {
                 // Others pass, such as a want of descriptors.
                 let lasts = matches!(Errno::from_io_error(&error), Some(Errno::IO | Errno::ACCESS));
-                if let Some(executor) = executor.as_ref().filter(|_| lasts) {
-                    executor.send(ToExecutor::CheckpointEvent(CheckpointEvent::Damaged(index)));
+                if let Some(handle) = handle.as_ref().filter(|_| lasts) {
+                    handle.report_damaged(index);
                 }
                 Status::internal(error.to_string())
             })?;
         let (sender, receiver) = mpsc::channel(CHUNKS_AHEAD);
         tokio::task::spawn_blocking(move || {
             if send_chunks(file, meta, &sender).is_err()
-                && let Some(executor) = executor
+                && let Some(handle) = handle
             {
-                executor.send(ToExecutor::CheckpointEvent(CheckpointEvent::Damaged(index)));
+                handle.report_damaged(index);
             }
         });
         Ok(Response::new(ReceiverStream::new(receiver)))
@@ -283,7 +280,7 @@ impl CheckpointSource for Handlers {
 pub(crate) struct Services {
     control: NodeControlServer<Handlers>,
     source: CheckpointSourceServer<Handlers>,
-    store: BackupStoreServer<Handlers>,
+    store: BackupStoreServer<StoreService>,
     /// This node's id.
     own: u64,
     topology: tokio::sync::watch::Receiver<Arc<v1::Topology>>,
@@ -292,12 +289,14 @@ pub(crate) struct Services {
 impl Services {
     pub(crate) fn new(control: Handlers) -> Self {
         let control = Arc::new(control);
+        let (backups, checker) = (Arc::clone(&control.backups), Arc::clone(&control));
+        let store = StoreService { backups, check: Box::new(move |secret| checker.check(secret)) };
         Self {
             own: control.node.node.0,
             topology: control.topology.clone(),
             control: NodeControlServer::from_arc(Arc::clone(&control))
                 .max_decoding_message_size(REQUEST_BYTES_MAX),
-            store: BackupStoreServer::from_arc(Arc::clone(&control)),
+            store: BackupStoreServer::new(store),
             source: CheckpointSourceServer::from_arc(control),
         }
     }

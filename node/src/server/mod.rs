@@ -1,5 +1,6 @@
 //! What a node answers on its ports: proxies' links, sentinels' requests and heartbeats, and metrics.
 
+mod backup;
 pub(crate) mod control;
 pub(crate) mod heartbeat;
 pub(crate) mod link;
@@ -7,4 +8,3 @@ pub(crate) mod metrics;
 pub(crate) mod move_orders;
 pub(crate) mod readiness;
 pub(crate) mod script_kill;
-pub(crate) mod store_service;

@@ -126,6 +126,20 @@ pub(crate) struct ShardHandle {
     pub(crate) turns: Arc<Turns<ToExecutor>>,
 }
 
+impl ShardHandle {
+    /// Answered with the index of a checkpoint once that is durable.
+    pub(crate) fn take_checkpoint(&self) -> oneshot::Receiver<LogIndex> {
+        let (answer, taken) = oneshot::channel();
+        self.executor.send(ToExecutor::Checkpoint(Some(answer)));
+        taken
+    }
+
+    /// Has another checkpoint take the place of the one at `index`.
+    pub(crate) fn report_damaged(&self, index: LogIndex) {
+        self.executor.send(ToExecutor::CheckpointEvent(CheckpointEvent::Damaged(index)));
+    }
+}
+
 /// What the executor is told.
 pub(crate) enum ToExecutor {
     /// Entries to apply, following on the last ones.

@@ -1,9 +1,9 @@
 //! What a simulated node gives to the store of backups.
 
 use super::SimNode;
-use crate::backup::archive::{follow, gathered, term_at};
 use crate::host::open::ReplicaDisk as _;
 use holdfast_backup::ShardPart;
+use holdfast_backup::agent::archiver::{follow, gathered, term_at};
 use holdfast_backup::archive::{Heading, Piece};
 use holdfast_engine::CheckpointSummary;
 use holdfast_proto::ids::{LogIndex, ShardId, Term};

@@ -50,9 +50,7 @@ impl Kept {
         let mut long = LongReplay::new(all, shard);
         visit_after_checkpoint(log, shard, stored, |entry| {
             if has_data(entry) {
-                long.step(&mut replay, |replay| {
-                    replay.apply(entry.index, &entry.data, |_, _| false)
-                })?;
+                long.apply(&mut replay, entry.index, &entry.data)?;
             }
             anyhow::Ok(())
         })?;

@@ -21,7 +21,7 @@ pub(crate) const PASSED_AFTER: Duration = Duration::from_secs(2);
 const EXTENSION: &str = "loads";
 /// In a replica's folder: what is counted while its data are [kept](crate::storage::kept).
 pub(crate) const KEEPING: &str = "keeping";
-/// Likewise while it is [restored](crate::backup::restore).
+/// Likewise while it is [restored](holdfast_backup::agent::restore).
 pub(crate) const RESTORING: &str = "restoring";
 
 // Where the numbers stand.

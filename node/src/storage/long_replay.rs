@@ -5,16 +5,14 @@
 use crate::storage::checkpoint_disk::Scratch;
 use crate::storage::checkpoint_files::Writer;
 use anyhow::Context;
+use holdfast_backup::agent::restore::NotRepacked;
 use holdfast_engine::Engine;
-use holdfast_engine::replay::{Replay, ReplayError};
+use holdfast_engine::replay::Replay;
 use holdfast_memory as memory;
 use holdfast_memory::packing::{Footprint, Packing};
+use holdfast_platform::bridge;
 use holdfast_proto::ids::ShardId;
 use std::path::Path;
-
-#[derive(Debug, thiserror::Error)]
-#[error("defragment the state")]
-pub(crate) struct NotRepacked;
 
 pub(crate) struct LongReplay<'a> {
     /// For a file of the state's size.
@@ -29,27 +27,19 @@ impl<'a> LongReplay<'a> {
         Self { folder, shard, packing: None }
     }
 
-    /// Lets `apply` apply one entry.
-    pub(crate) fn step(
+    pub(crate) fn apply(
         &mut self,
         replay: &mut Replay,
-        apply: impl FnOnce(&mut Replay) -> Result<bool, ReplayError>,
+        index: u64,
+        entry: &[u8],
     ) -> anyhow::Result<()> {
-        let apply = |replay: &mut Replay| {
-            apply(replay).inspect_err(|error| {
-                if error.is_too_old() {
-                    tracing::error!(
-                        "{}",
-                        holdfast_platform::bridge::take_over("a log that is replayed")
-                    );
-                }
-            })
-        };
-        let Some(limit) = memory::limit_bytes() else {
-            return Ok(apply(replay).map(drop)?);
-        };
         let packing = self.packing.get_or_insert_with(|| Packing::of(footprint(replay.engine())));
-        apply(replay)?;
+        replay.apply(index, entry, |_, _| false).inspect_err(|error| {
+            if error.is_too_old() {
+                tracing::error!("{}", bridge::take_over("a log that is replayed"));
+            }
+        })?;
+        let Some(limit) = memory::limit_bytes() else { return Ok(()) };
         let engine = replay.engine();
         packing.look(footprint(engine), limit);
         let is_due = memory::waste().is_some() && packing.has_changed(footprint(engine));

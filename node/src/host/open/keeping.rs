@@ -1,12 +1,12 @@
 //! Whether a replica that is to be removed may have the last copy of its data, which are then [kept](crate::storage::kept).
 
 use super::{DataDisk, Deadly, Later, ReplicaDisk, alone_on_a_thread, engine_config, may_pass};
-use crate::backup::restore;
 use crate::shard::EXECUTOR_STACK_BYTES;
 use crate::storage::kept::{self, Kept};
 use crate::storage::loads::{Advice, KEEPING, Loads};
 use crate::storage::marker::Life;
 use anyhow::Context;
+use holdfast_backup::agent::restore;
 use holdfast_consensus::log::is_only_voter;
 use holdfast_consensus::{LogReader, StoredState};
 use holdfast_engine::{Engine, EngineConfig};

@@ -1,10 +1,9 @@
 //! Opening a replica from what is on disk: the checkpoint that the log records, and the log.
 
 mod keeping;
+mod restoring;
 pub(crate) mod salvage;
 
-use crate::backup::Backups;
-use crate::backup::restore::{self, NoMemory, Restored};
 use crate::hosting::{OpenError, Opening};
 use crate::raft::{TICK, recovery_of};
 use crate::shard::{self, Executor};
@@ -15,10 +14,11 @@ use crate::storage::checkpoint_disk::load_checkpoint;
 use crate::storage::checkpoint_files::{self};
 use crate::storage::damaged_log::{self, LogVisitor};
 use crate::storage::data_dir::DataDir;
-use crate::storage::kept::Kept;
-use crate::storage::loads::{Advice, Loads, RESTORING};
+use crate::storage::loads::{Advice, Loads};
 use crate::storage::marker::Life;
 use anyhow::Context;
+use holdfast_backup::agent::Backups;
+use holdfast_backup::agent::restore::Restored;
 use holdfast_consensus::log::side_record::Decision;
 use holdfast_consensus::log::writer::LogWriterHandle;
 use holdfast_consensus::log::{is_surely_only_voter, newest_data};
@@ -26,7 +26,6 @@ use holdfast_consensus::{LogReader, LogWrite, Replica, ReplicaConfig, StoredStat
 use holdfast_engine::{CheckpointSummary, Engine, EngineConfig, LoadError};
 use holdfast_memory::pool::{Admission, queue_bytes};
 use holdfast_platform::clock;
-use holdfast_platform::config_file::to_hex;
 use holdfast_platform::sync::Mailbox;
 use holdfast_platform::sync::Turns;
 use holdfast_platform::sync::lock;
@@ -114,7 +113,7 @@ pub(crate) trait ReplicaDisk: Send + Sync {
     }
 
     /// Makes a checkpoint of what the store of backups has of a shard.
-    fn restore(&self, _cluster_id: &[u8; 16], _what: &Opening) -> anyhow::Result<Restored> {
+    fn restore(&self, _what: &Opening) -> anyhow::Result<Restored> {
         anyhow::bail!("there is no store of backups")
     }
 
@@ -141,9 +140,6 @@ fn alone_on_a_thread(turn: &Mutex<()>, read: &mut (dyn FnMut() + Send)) {
         Err(_) => read(),
     }
 }
-
-/// After one that had too little memory. Each try leaves the node's other shards without any for a moment.
-const RESTORE_AGAIN_AFTER: Duration = Duration::from_secs(50);
 
 /// The real one.
 pub(crate) struct DataDisk {
@@ -269,38 +265,8 @@ impl ReplicaDisk for DataDisk {
         self.backups.config().is_ok()
     }
 
-    fn restore(&self, cluster_id: &[u8; 16], what: &Opening) -> anyhow::Result<Restored> {
-        let empty = engine_config_of(cluster_id, what);
-        if !self.has_store() && what.info.slots.is_empty() {
-            return restore::without_slots(what, empty, &self.folder(what.shard()));
-        }
-        let (shard, folder) = (what.shard(), self.folder(what.shard()));
-        let is_recent = |at: &Instant| at.elapsed() < RESTORE_AGAIN_AFTER;
-        if lock(&self.short_of_memory).get(&shard).is_some_and(is_recent) {
-            return Err(NoMemory.into());
-        }
-        let _inside = self.restores.enter_blocking();
-        let term = Term(what.replica.origin.map_or(0, |origin| origin.term));
-        let config = self.backups.config()?;
-        let kept =
-            Kept::find(&self.data.kept_dir(), shard, term).context("read the directory `kept`")?;
-        // One value may be too much between two looks at the memory.
-        std::fs::create_dir_all(&folder)?;
-        let tries = Loads::of(&folder.join(RESTORING), Life::of_this_process()?)?;
-        anyhow::ensure!(
-            tries.advice(what.raft_id(), self.began.elapsed()) == Advice::Load,
-            "its restore has ended processes (too little memory?); an orderly restart tries at once"
-        );
-        let restored =
-            tries.watch(|| restore::run(config, &to_hex(cluster_id), what, empty, kept, &folder));
-        crate::storage::loads::remove(&folder.join(RESTORING));
-        // If it is empty: nothing else would remove it once the shard has gone elsewhere.
-        let _ = std::fs::remove_dir(&folder);
-        if restored.as_ref().is_err_and(anyhow::Error::is::<NoMemory>) {
-            holdfast_memory::trim();
-            lock(&self.short_of_memory).insert(shard, clock::instant());
-        }
-        restored
+    fn restore(&self, what: &Opening) -> anyhow::Result<Restored> {
+        self.restore_from_store(what)
     }
 
     fn destroy(&self, shard: ShardId) -> anyhow::Result<()> {
@@ -395,7 +361,7 @@ pub(crate) fn open(
         EngineConfig { level_max: node.level, ..engine_config_of(&node.cluster_id, what) };
     let recorded = disk.load_log(shard)?.0.map(|stored| stored.checkpoint.index);
     disk.tidy(shard, recorded)?;
-    restore_if_due(node, disk, what)
+    restoring::restore_if_due(node, disk, what)
         .with_context(|| format!("{shard}: restore it from its backups"))?;
     let put_back = raft_id <= node.put_back_up_to;
     if !put_back {
@@ -444,51 +410,6 @@ pub(crate) fn open(
     let parts =
         GroupParts { replica, handle: handle.clone(), seed, persistence, recovery, queue_bytes };
     Ok(Opened { handle, executor, parts })
-}
-
-/// Gives a replica that goes on from no other one's data those of the backups, once.
-fn restore_if_due(node: &NodeShared, disk: &dyn ReplicaDisk, what: &Opening) -> anyhow::Result<()> {
-    let Some(origin) = what.replica.origin.filter(|origin| origin.raft_id == 0) else {
-        return Ok(());
-    };
-    let (shard, raft_id) = (what.shard(), what.raft_id());
-    match disk.load_log(shard)?.0 {
-        Some(stored) if stored.raft_id >= raft_id => return Ok(()),
-        Some(_) => disk.destroy(shard)?,
-        None if has_run(disk, shard, raft_id) => return Ok(()),
-        None => {}
-    }
-    let Restored { index, term, last_term, lacks, pinned, from_kept } =
-        disk.restore(&node.cluster_id, what)?;
-    if from_kept {
-        let text = format!(
-            "nothing had replaced the only replica of shard {shard:#}: it goes on from what was kept, and nothing is lost that the replica had"
-        );
-        let report = HostEvent::Report { shard, kind: "only-copy-back", text };
-        node.consensus.send(ToConsensus::Tell(report));
-    }
-    if let Some(why) = lacks {
-        let pinned = match pinned {
-            Some(id) => format!("{id} is pinned for that, until `holdfast backup unpin`"),
-            None => "`holdfast backup pin` it before the next one pushes it out".to_owned(),
-        };
-        let text = format!(
-            "shard {shard:#} is restored, but {why}. `holdfast restore BACKUP --only '*'` adds the keys that an earlier backup has ({pinned}); \
-             `holdfast doctor` tells if it lacks libraries of functions"
-        );
-        node.consensus.send(ToConsensus::Tell(HostEvent::Report {
-            shard,
-            kind: "shard-lacks-keys",
-            text,
-        }));
-    }
-    tracing::warn!(%shard, %index, from_kept, "the shard is restored");
-    let mut state = StoredState::founding(raft_id, &[raft_id]);
-    (state.checkpoint.index, state.checkpoint.term) = (index, term);
-    (state.hard_state.commit, state.hard_state.term) = (index, last_term);
-    let mut write = state.refounded(shard, raft_id, former_terms(&what.info, origin));
-    write.reset = write.checkpoint.take();
-    disk.write_log(write)
 }
 
 /// A term that the former group of a shard which is founded anew has not passed. The sentinels may not have heard of its

@@ -1,6 +1,5 @@
 //! What the consensus loop and the executor of a replica publish for other threads.
 
-pub(crate) mod archive;
 mod checkpoints;
 mod data;
 mod execution;
@@ -16,6 +15,7 @@ pub(crate) use peers::Follower;
 pub(crate) use progress::Stall;
 
 use crate::storage::marker::Marker;
+use holdfast_backup::agent::ArchiveProgress;
 use holdfast_engine::{Engine, EngineConfig};
 use holdfast_link::CommitQueue;
 use holdfast_memory::pool::{Account, Class};
@@ -40,7 +40,7 @@ pub(crate) struct ShardShared {
     pub(crate) limits: limits::Limits,
     pub(crate) peers: peers::Peers,
     pub(crate) checkpoints: checkpoints::Checkpoints,
-    pub(crate) archive: archive::Archive,
+    pub(crate) archive: ArchiveProgress,
     pub(crate) commit_queue: Arc<CommitQueue>,
     pub(crate) marker: Marker,
     /// With what its engine was made.
@@ -140,12 +140,6 @@ impl ShardShared {
     /// By the watchdog, once in its period.
     pub(crate) fn age_status(&self) {
         self.looks_at_status.fetch_add(1, Ordering::Relaxed);
-    }
-
-    /// As backups name it; empty while the replica is being opened.
-    pub(crate) fn founding(&self) -> String {
-        let seed = self.engine.get().map(|engine| engine.hash_seed);
-        seed.map(holdfast_backup::manifest::founding_of).unwrap_or_default()
     }
 
     /// Of its log, as of the last tick.

@@ -38,6 +38,11 @@ impl Time {
         }
     }
 
+    /// What the clock shows at [`Self::now_ms`].
+    pub(crate) fn unix_ms(&self) -> u64 {
+        self.now_ms().saturating_add_signed(self.clock_ahead_ms())
+    }
+
     pub(super) fn new(opened_at_ms: u64) -> Self {
         Self { opened_at_ms, ..Self::default() }
     }

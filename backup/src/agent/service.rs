@@ -1,17 +1,17 @@
 //! The backup store as the dashboard uses it. Sentinels have neither the store nor its keys, so they ask any node that does.
 
-use crate::server::control::Handlers;
-use holdfast_backup::deletion::{self, NotDeleted};
-use holdfast_backup::export::{self, RdbFile};
-use holdfast_backup::rebuild::Vault;
-use holdfast_backup::search::{Found, Wanted};
-use holdfast_backup::{BackupError, Manifest, Store};
-use holdfast_platform::config_file::to_hex;
+use super::Backups;
+use crate::deletion::{self, NotDeleted};
+use crate::export::{self, RdbFile};
+use crate::rebuild::Vault;
+use crate::search::{Found, Wanted};
+use crate::{BackupError, Manifest, Store};
 use holdfast_proto::v1;
 use holdfast_proto::v1::backup_store_server::BackupStore;
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::io;
+use std::sync::Arc;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
@@ -30,8 +30,17 @@ static READERS: Semaphore = Semaphore::const_new(2);
 
 type Answer<T> = Result<Response<T>, Status>;
 
+/// Tells whether a request's secret is the cluster's.
+type Check = Box<dyn Fn(&[u8]) -> Result<(), Status> + Send + Sync>;
+
+/// The gRPC service `BackupStore`.
+pub struct StoreService {
+    pub backups: Arc<Backups>,
+    pub check: Check,
+}
+
 #[tonic::async_trait]
-impl BackupStore for Handlers {
+impl BackupStore for StoreService {
     async fn list_backups(
         &self,
         request: Request<v1::ListBackupsRequest>,
@@ -116,13 +125,13 @@ impl BackupStore for Handlers {
     }
 }
 
-impl Handlers {
+impl StoreService {
     /// The store, and the cluster's name in it.
     #[allow(clippy::result_large_err)] // Tonic's error type.
     fn store(&self, secret: &[u8]) -> Result<(Store, String), Status> {
-        self.check(secret)?;
+        (self.check)(secret)?;
         let store = Store::open(self.backups.config()?).map_err(failed)?;
-        Ok((store, to_hex(&self.node.cluster_id)))
+        Ok((store, self.backups.cluster_id.clone()))
     }
 }
 

@@ -1,7 +1,7 @@
 //! How far a replica's log is archived, and how the next piece is to be stored.
 
-use holdfast_backup::FolderId;
-use holdfast_backup::archive::PIECE_BYTES;
+use crate::FolderId;
+use crate::archive::PIECE_BYTES;
 use holdfast_platform::sync::lock;
 use holdfast_proto::ids::LogIndex;
 use std::sync::Mutex;
@@ -12,33 +12,33 @@ use std::time::Duration;
 const ARCHIVE_SILENCE_MAX: Duration = Duration::from_secs(3600);
 
 /// After this long an order is answered, whatever is left; the next one goes on.
-pub(crate) const ENOUGH: Duration = Duration::from_secs(10);
+pub(super) const ENOUGH: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
-pub(crate) struct Archive {
+pub struct ArchiveProgress {
     /// Up to where the log is archived, and when that was last heard.
     archived: Mutex<Option<(LogIndex, Duration)>>,
-    pub(crate) piece_size: PieceSize,
+    pub(super) piece_size: PieceSize,
     /// The damaged entry at which archiving has failed last; 0: none.
-    pub(crate) unarchivable: AtomicU64,
-    pub(crate) listings: Mutex<Listings>,
+    pub(super) unarchivable: AtomicU64,
+    pub(super) listings: Mutex<Listings>,
 }
 
-impl Archive {
+impl ArchiveProgress {
     /// The log is archived up to this entry.
-    pub(crate) fn note_archived(&self, index: LogIndex) {
+    pub fn note_archived(&self, index: LogIndex) {
         *lock(&self.archived) = Some((index, holdfast_platform::clock::monotonic()));
     }
 
     /// The log is still wanted, by somebody who does not know how far it is archived: a new leader, while the store fails.
-    pub(crate) fn renew_archived(&self, now: Duration) {
+    pub(super) fn renew_archived(&self, now: Duration) {
         if let Some((_, at)) = &mut *lock(&self.archived) {
             *at = now;
         }
     }
 
     /// What whoever archives the log has already; `None`: nobody does any more.
-    pub(crate) fn archived(&self, now: Duration) -> Option<LogIndex> {
+    pub fn archived(&self, now: Duration) -> Option<LogIndex> {
         let noted = *lock(&self.archived);
         noted.filter(|(_, at)| now < *at + ARCHIVE_SILENCE_MAX).map(|(index, _)| index)
     }
@@ -46,7 +46,7 @@ impl Archive {
 
 /// How large a shard's next piece may be. Over a slow line a whole one takes longer than the sentinels wait, and a
 /// backlog would be sent again and again without any of it being stored.
-pub(crate) struct PieceSize(AtomicU64);
+pub(super) struct PieceSize(AtomicU64);
 
 impl Default for PieceSize {
     fn default() -> Self {
@@ -55,25 +55,25 @@ impl Default for PieceSize {
 }
 
 impl PieceSize {
-    pub(crate) const BYTES_MIN: u64 = 256 * 1024;
+    pub(super) const BYTES_MIN: u64 = 256 * 1024;
 
-    pub(crate) fn bytes(&self) -> u64 {
+    pub(super) fn bytes(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
 
     /// On a node with so much memory left: a piece is held three times, and a kill would not make the next one smaller.
-    pub(crate) fn within(&self, unused_bytes: Option<u64>) -> u64 {
+    pub(super) fn within(&self, unused_bytes: Option<u64>) -> u64 {
         self.bytes().min(unused_bytes.unwrap_or(u64::MAX) / 8).max(Self::BYTES_MIN)
     }
 
     /// Counts on a failure, as nothing runs after an order that is given up. Returns the size so far.
-    pub(crate) fn before_upload(&self) -> u64 {
+    pub(super) fn before_upload(&self) -> u64 {
         let bytes = self.bytes();
         self.0.store((bytes / 4).max(Self::BYTES_MIN), Ordering::Relaxed);
         bytes
     }
 
-    pub(crate) fn after_upload(&self, bytes: u64, took: Duration) {
+    pub(super) fn after_upload(&self, bytes: u64, took: Duration) {
         let next = if took < ENOUGH { 2 * bytes } else { bytes };
         self.0.store(next.min(PIECE_BYTES), Ordering::Relaxed);
     }
@@ -81,11 +81,11 @@ impl PieceSize {
 
 /// The store may have been moved, emptied, or mounted late: what the sentinels remember of it is checked after each start,
 /// and then after pauses that double up to this.
-pub(crate) const LIST_EVERY: Duration = Duration::from_secs(3600);
+pub(super) const LIST_EVERY: Duration = Duration::from_secs(3600);
 
 /// When a replica first and last went on from what the store itself has.
 #[derive(Default)]
-pub(crate) struct Listings {
+pub(super) struct Listings {
     times: Option<(Duration, Duration)>,
     /// What was at the place of its archive the last time.
     folder: Option<FolderId>,
@@ -93,20 +93,20 @@ pub(crate) struct Listings {
 
 impl Listings {
     /// While a store is not mounted, pieces go into the folder beneath it.
-    pub(crate) fn is_due(&self, now: Duration, folder: Option<FolderId>) -> bool {
+    pub(super) fn is_due(&self, now: Duration, folder: Option<FolderId>) -> bool {
         let is_old = |(first, last): (Duration, Duration)| {
             now >= last + last.saturating_sub(first).min(LIST_EVERY)
         };
         folder != self.folder || self.times.is_none_or(is_old)
     }
 
-    pub(crate) fn note(&mut self, now: Duration, folder: Option<FolderId>) {
+    pub(super) fn note(&mut self, now: Duration, folder: Option<FolderId>) {
         self.times.get_or_insert((now, now)).1 = now;
         self.folder = folder;
     }
 
     /// After an upload. The next order may find the former folder again, without that piece.
-    pub(crate) fn note_upload(&mut self, folder: Option<FolderId>) {
+    pub(super) fn note_upload(&mut self, folder: Option<FolderId>) {
         if folder != self.folder {
             self.times = None;
         }
@@ -119,7 +119,7 @@ mod tests {
 
     #[test]
     fn the_log_is_kept_for_an_archive_whose_end_is_not_known_any_more() {
-        let (archive, half) = (Archive::default(), ARCHIVE_SILENCE_MAX / 2);
+        let (archive, half) = (ArchiveProgress::default(), ARCHIVE_SILENCE_MAX / 2);
         archive.note_archived(LogIndex(7));
         let now = holdfast_platform::clock::monotonic();
         archive.renew_archived(now + half);

@@ -1,19 +1,15 @@
 //! A shard whose only copy is gone for good comes back from the store: its last backup, and the log after that.
 //! If that copy has turned up again and nothing has happened since, it comes back from what was kept of it.
 
-use crate::backup::watched_reader::WatchedReader;
-use crate::hosting::Opening;
-use crate::storage::checkpoint_disk::load_checkpoint;
-use crate::storage::kept::{self, Kept};
-use crate::storage::long_replay::{LongReplay, NotRepacked};
+use super::Backups;
+use super::watched_reader::WatchedReader;
+use crate::BackupError;
+use crate::archive::ShardLog;
+use crate::manifest::{self, Manifest, founding_of};
+use crate::rebuild::{Objects, ShardArchive, Vault};
+use crate::retention::pin_name;
+use crate::seal;
 use anyhow::{bail, ensure};
-use holdfast_backup::BackupError;
-use holdfast_backup::StoreConfig;
-use holdfast_backup::archive::ShardLog;
-use holdfast_backup::manifest::{self, Manifest, founding_of};
-use holdfast_backup::rebuild::{Objects, ShardArchive, Vault};
-use holdfast_backup::retention::pin_name;
-use holdfast_backup::seal;
 use holdfast_engine::replay::{Replay, ReplayError};
 use holdfast_engine::{Engine, EngineConfig, LoadError};
 use holdfast_memory as memory;
@@ -23,7 +19,6 @@ use holdfast_proto::parameters::ClusterSettings;
 use holdfast_proto::{placement, v1};
 use std::cell::Cell;
 use std::io::Read;
-use std::path::Path;
 
 /// Nobody here can tell a store that is away from a file that is damaged for good.
 const UNREADABLE: &str = "it cannot be restored. If a piece of the log is damaged for good, take it out of the store: the shard \
@@ -33,7 +28,7 @@ const GO_ON: &str = "`holdfast parameters set backup-log-interval=0`. Set it bac
     and make a backup";
 
 /// What a restore holds besides the data: pieces on their way, and what unpacks them.
-pub(crate) const BUFFER_BYTES: u64 = 32 << 20;
+pub const BUFFER_BYTES: u64 = 32 << 20;
 
 /// A restore is given up with less of the node's memory left than a 32nd, or so much.
 const RESERVE_BYTES_MAX: u64 = 64 << 20;
@@ -44,7 +39,35 @@ const RESERVE_BYTES_MAX: u64 = 64 << 20;
     "this node has too little memory for its last backup and the log behind that, which may have had more than the shard did in the \
      end. Give the node more until the shard is back; it tries again within a minute"
 )]
-pub(crate) struct NoMemory;
+pub struct NoMemory;
+
+/// The context of an error with which [`Target::apply`] has failed to read back what it wrote.
+#[derive(Debug, thiserror::Error)]
+#[error("defragment the state")]
+pub struct NotRepacked;
+
+/// The replica that takes the place of the lost one.
+pub struct Successor<'a> {
+    pub info: &'a v1::ShardInfo,
+    pub replica: &'a v1::ReplicaInfo,
+    pub spec: &'a v1::ClusterSpec,
+    /// Of its engine, if that begins empty.
+    pub empty: EngineConfig,
+    /// How far the state goes that the node has kept of the lost replica.
+    pub kept: Option<(LogIndex, Term)>,
+}
+
+/// The data directory into which a shard is restored.
+pub trait Target {
+    /// The state of [`Successor::kept`].
+    fn load_kept(&self, config: EngineConfig) -> anyhow::Result<Engine>;
+
+    /// Applies an entry of the archived log.
+    fn apply(&mut self, replay: &mut Replay, index: u64, entry: &[u8]) -> anyhow::Result<()>;
+
+    /// Makes a checkpoint at `index` of the result.
+    fn write(&self, replay: Replay, index: LogIndex) -> std::io::Result<()>;
+}
 
 /// The store, for as long as this node has memory for what is made of it. Its other shards would end with it.
 struct Bounded<'a> {
@@ -91,29 +114,27 @@ impl Objects for Bounded<'_> {
 }
 
 /// A checkpoint that was made of what is in the store.
-pub(crate) struct Restored {
-    pub(crate) index: LogIndex,
-    pub(crate) term: Term,
+pub struct Restored {
+    pub index: LogIndex,
+    pub term: Term,
     /// The greatest in the archive, which may lie behind a gap.
-    pub(crate) last_term: Term,
+    pub last_term: Term,
     /// Why more may be missing than the last writes.
-    pub(crate) lacks: Option<&'static str>,
+    pub lacks: Option<&'static str>,
     /// The backup that is kept because of that.
-    pub(crate) pinned: Option<String>,
+    pub pinned: Option<String>,
     /// It was made of the former only copy instead.
-    pub(crate) from_kept: bool,
+    pub from_kept: bool,
 }
 
-/// Writes the latest state that the store has of a shard into `folder`. Blocks, within a runtime.
-pub(crate) fn run(
-    config: &StoreConfig,
-    cluster_id: &str,
-    what: &Opening,
-    empty: EngineConfig,
-    kept: Option<Kept>,
-    folder: &Path,
+/// Writes the latest state that the store has of a shard. Blocks, within a runtime.
+pub fn run(
+    store: &Backups,
+    what: &Successor<'_>,
+    target: &mut dyn Target,
 ) -> anyhow::Result<Restored> {
-    let (vault, shard) = (Vault::new(config)?, &what.info);
+    let (vault, cluster_id) = (Vault::new(store.config()?)?, store.cluster_id.as_str());
+    let (shard, empty) = (what.info, what.empty.clone());
     let all = vault.runtime.block_on(vault.store.all_manifests(cluster_id))?;
     let (damage, any_damage) = (damage_of_newest(&all), last_damage(&all));
     let mut backups: Vec<_> = all.into_iter().filter_map(|(_, found)| found.ok()).collect();
@@ -131,16 +152,17 @@ pub(crate) fn run(
     // Whoever had served in its place would have done so in a later term.
     let terms = [what.replica.origin.map(|origin| origin.term), end.map(|(_, term)| term)];
     let last_known = terms.into_iter().chain([log.end().map(|(_, term)| term)]).flatten().max();
-    let kept = kept.filter(|kept| {
-        last_known <= Some(kept.term.0) && end.is_none_or(|(index, _)| index <= kept.index.0)
-    });
-    let reached = [part.map(|part| part.index), kept.as_ref().map(|kept| kept.index.0)];
+    let kept = what
+        .kept
+        .map(|(index, term)| (index.0, term.0))
+        .filter(|kept| last_known <= Some(kept.1) && end.is_none_or(|(index, _)| index <= kept.0));
+    let reached = [part.map(|part| part.index), kept.map(|(index, _)| index)];
     ensure!(
         is_listed_far_enough(&log, reached),
         "its archived log has more pieces since the last backup than this node has the memory to list: give it more"
     );
-    let end = kept.as_ref().map(|kept| (kept.index.0, kept.term.0)).or(end);
-    let archives = ClusterSettings::of(&what.spec).backup_log_interval > 0;
+    let end = kept.or(end);
+    let archives = ClusterSettings::of(what.spec).backup_log_interval > 0;
     let is_behind = !shard.slots.is_empty() && is_behind_backup(what.replica.origin, end);
     // Nothing else tells whether the damaged one has more.
     let is_named = what.replica.origin.is_some_and(|origin| origin.backup_index > 0);
@@ -159,12 +181,12 @@ pub(crate) fn run(
         "the store has neither its last backup nor a log that leads there: it may not be mounted. To go on from what it has, which \
          may be nothing: {GO_ON}"
     );
-    let replay = if let Some(kept) = &kept {
-        Replay::new(load_checkpoint(&kept.folder, what.shard(), kept.index, empty)?)
+    let replay = if kept.is_some() {
+        Replay::new(target.load_kept(empty)?)
     } else if end.is_some() {
-        let (mut long, objects) = (LongReplay::new(folder, what.shard()), Bounded::new(&vault));
+        let objects = Bounded::new(&vault);
         let apply = |replay: &mut Replay, index, entry: &[u8]| {
-            long.step(replay, |replay| replay.apply(index, entry, |_, _| false))?;
+            target.apply(replay, index, entry)?;
             Ok(objects.look_after_entry(replay.engine().memory_used() as u64)?)
         };
         let latest = ShardArchive { objects: &objects, ..archive }.latest(backup, &chain, apply);
@@ -210,7 +232,7 @@ pub(crate) fn run(
     let (lacks, remedy) = lacks.unzip();
     let remedy = remedy.flatten().filter(|_| !is_behind && !shard.slots.is_empty());
     let (index, term) = end.unwrap_or((1, 1));
-    write(replay, what, folder, LogIndex(index))?;
+    write(replay, what, target, LogIndex(index))?;
     let last_term = log.end().map_or(term, |(_, last)| last.max(term));
     let (index, term, last_term) = (LogIndex(index), Term(term), Term(last_term));
     let pinned = remedy.and_then(|backup| pin(&vault, cluster_id, backup));
@@ -298,21 +320,21 @@ fn is_listed_far_enough(log: &ShardLog, [backup, kept]: [Option<u64>; 2]) -> boo
 }
 
 /// Writes the state of a shard that has no slots, and so nothing that a store could bring back.
-pub(crate) fn without_slots(
-    what: &Opening,
-    empty: EngineConfig,
-    folder: &Path,
-) -> anyhow::Result<Restored> {
+pub fn without_slots(what: &Successor<'_>, target: &dyn Target) -> anyhow::Result<Restored> {
     let (index, term) = (LogIndex(1), Term(1));
-    write(Replay::new(Engine::new(empty)), what, folder, index)?;
+    write(Replay::new(Engine::new(what.empty.clone())), what, target, index)?;
     Ok(Restored { index, term, last_term: term, lacks: None, pinned: None, from_kept: false })
 }
 
-fn write(mut replay: Replay, what: &Opening, folder: &Path, index: LogIndex) -> anyhow::Result<()> {
+fn write(
+    mut replay: Replay,
+    what: &Successor<'_>,
+    target: &dyn Target,
+    index: LogIndex,
+) -> anyhow::Result<()> {
     let rules = what.spec.settings.get(placement::SETTING).map_or("", String::as_str);
-    replay.adopt_slots(&what.info, rules)?;
-    kept::write_state(replay, folder, index)?;
-    Ok(())
+    replay.adopt_slots(what.info, rules)?;
+    Ok(target.write(replay, index)?)
 }
 
 fn with_advice(error: anyhow::Error) -> anyhow::Error {
@@ -330,7 +352,7 @@ fn with_advice(error: anyhow::Error) -> anyhow::Error {
 }
 
 /// Whether a later build has written what cannot be read.
-pub(crate) fn is_too_new(error: &anyhow::Error) -> bool {
+pub fn is_too_new(error: &anyhow::Error) -> bool {
     error.chain().any(|cause| {
         matches!(cause.downcast_ref(), Some(LoadError::Level(_) | LoadError::SectionsVersion(_)))
             || matches!(cause.downcast_ref(), Some(ReplayError::Level { .. }))
@@ -344,8 +366,8 @@ fn is_misdated(backups: &[Manifest]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use holdfast_backup::archive::Piece;
-    use holdfast_backup::seal::SealError;
+    use crate::archive::Piece;
+    use crate::seal::SealError;
 
     #[test]
     fn a_listing_that_was_cut_does_if_a_backup_reaches_it_or_a_kept_copy_its_end() {

@@ -3,18 +3,15 @@
 //! An order says up to where it is archived and up to where it is to be. Whatever this replica has stored of it by then
 //! goes out in pieces; what another one has archived already is only stored twice.
 
-use crate::backup::{Backups, Failure};
-use crate::shared::NodeShared;
-use crate::shared::messages::ShardHandle;
-use crate::shared::replica::archive::ENOUGH;
+use super::progress::ENOUGH;
+use super::{Backups, Failure, Replica};
+use crate::archive::{self, Complete, Heading, Piece, ShardLog, entries};
+use crate::rebuild::{ShardArchive, Vault};
+use crate::{KeyRing, Store, transfer};
 use anyhow::{Context, ensure};
-use holdfast_backup::archive::{self, Complete, Heading, Piece, ShardLog, entries};
-use holdfast_backup::rebuild::{ShardArchive, Vault};
-use holdfast_backup::{KeyRing, Store, transfer};
 use holdfast_consensus::log::has_data;
 use holdfast_consensus::{Entry, LogError, LogReader, StoredState};
 use holdfast_platform::clock;
-use holdfast_platform::config_file::to_hex;
 use holdfast_platform::sync::lock;
 use holdfast_proto::frame::{BatchHeader, sets_aside};
 use holdfast_proto::ids::{LogIndex, ShardId, Term};
@@ -36,41 +33,39 @@ type Place = (LogIndex, Term);
 /// Of a longer archive only so many of the last pieces are looked at: more than are stored between two listings.
 const LISTED_PIECES: usize = 16 * 1024;
 
-/// Carries out an order in a cluster of so many shards.
-pub(crate) async fn archive(
-    backups: &Backups,
-    node: &Arc<NodeShared>,
-    handle: ShardHandle,
-    shards: u32,
-    request: v1::ArchiveLogRequest,
-) -> Result<v1::ArchiveLogReply, Status> {
-    let (index, term) = (request.archived_index, request.archived_term);
-    if index > 0 {
-        handle.shared.archive.note_archived(LogIndex(index));
-    } else {
-        handle.shared.archive.renew_archived(holdfast_platform::clock::monotonic());
+impl Backups {
+    /// Carries out a request in a cluster of so many shards.
+    pub async fn archive_log(
+        &self,
+        replica: Arc<dyn Replica>,
+        shards: u32,
+        request: v1::ArchiveLogRequest,
+    ) -> Result<v1::ArchiveLogReply, Status> {
+        let (index, term) = (request.archived_index, request.archived_term);
+        if index > 0 {
+            replica.archive().note_archived(LogIndex(index));
+        } else {
+            replica.archive().renew_archived(holdfast_platform::clock::monotonic());
+        }
+        if request.until_index == 0 {
+            return Ok(v1::ArchiveLogReply { index, term, ..Default::default() });
+        }
+        let shared = self.store()?;
+        let Ok(_inside) = tokio::time::timeout(ENOUGH, self.archiving.enter()).await else {
+            return Ok(v1::ArchiveLogReply { index, term, more: true, ..Default::default() });
+        };
+        let archived = async {
+            let store = shared.open()?;
+            let keys = KeyRing::load(&shared.config().key_file)?;
+            let cluster_id = self.cluster_id.clone();
+            Archiver { replica, store, keys, cluster_id, shards }.run(&request).await
+        };
+        archived.await.map_err(|error: anyhow::Error| Failure::from(error).into())
     }
-    if request.until_index == 0 {
-        return Ok(v1::ArchiveLogReply { index, term, ..Default::default() });
-    }
-    let shared = backups.store()?;
-    let Ok(_inside) = tokio::time::timeout(ENOUGH, backups.archiving.enter()).await else {
-        return Ok(v1::ArchiveLogReply { index, term, more: true, ..Default::default() });
-    };
-    let archived = async {
-        let store = shared.open()?;
-        let keys = KeyRing::load(&shared.config().key_file)?;
-        let cluster_id = to_hex(&node.cluster_id);
-        Archiver { node: Arc::clone(node), handle, store, keys, cluster_id, shards }
-            .run(&request)
-            .await
-    };
-    archived.await.map_err(|error: anyhow::Error| Failure::from(error).into())
 }
 
 struct Archiver {
-    node: Arc<NodeShared>,
-    handle: ShardHandle,
+    replica: Arc<dyn Replica>,
     store: Store,
     keys: KeyRing,
     cluster_id: String,
@@ -88,31 +83,31 @@ struct Next {
 }
 
 /// A piece that is ready to be stored.
-pub(crate) struct Gathered {
-    pub(crate) piece: Piece,
-    pub(crate) content: Vec<u8>,
+pub struct Gathered {
+    pub piece: Piece,
+    pub content: Vec<u8>,
 }
 
 impl Archiver {
     async fn run(&self, request: &v1::ArchiveLogRequest) -> anyhow::Result<v1::ArchiveLogReply> {
-        let (begun, shared) = (clock::monotonic(), &self.handle.shared);
-        while shared.progress.applied_index().0 < request.until_index {
+        let (begun, replica) = (clock::monotonic(), &self.replica);
+        while replica.state().applied.0 < request.until_index {
             let waited = clock::monotonic() - begun;
             ensure!(waited < CATCH_UP_TIMEOUT, "the replica is too far behind its primary");
             tokio::time::sleep(LOOK_EVERY).await;
         }
-        let last = shared.progress.applied_index();
+        let last = replica.state().applied;
         // As it is before the listing: if it is made or replaced from here on, the next order lists again.
-        let folder_id = || self.store.log_folder_id(&self.cluster_id, shared.shard.0);
+        let folder_id = || self.store.log_folder_id(&self.cluster_id, replica.shard().0);
         let folder = folder_id().await;
         let lists =
-            request.archived_index == 0 || lock(&shared.archive.listings).is_due(begun, folder);
+            request.archived_index == 0 || lock(&replica.archive().listings).is_due(begun, folder);
         let mut next = self.next(request, lists).await?;
         let until_ms = request.until_ms;
         if next.before.0 >= last {
             let (index, term) = (next.before.0.0, next.before.1.0);
             let complete = Complete { index, term, until_ms };
-            self.store.put_complete(&self.cluster_id, shared.shard.0, &complete).await?;
+            self.store.put_complete(&self.cluster_id, replica.shard().0, &complete).await?;
         }
         while next.before.0 < last && clock::monotonic() - begun < ENOUGH {
             let (reader, gathered) =
@@ -120,26 +115,27 @@ impl Archiver {
             next.reader = reader;
             let Some(gathered) = gathered else {
                 (next.before, next.gap) = (next.end, true);
-                shared.archive.note_archived(last);
+                replica.archive().note_archived(last);
                 break;
             };
             next.gap |= gathered.piece.first > next.before.0.0 + 1;
             next.before = (LogIndex(gathered.piece.last), Term(gathered.piece.term));
-            let (size, sent_at) = (shared.archive.piece_size.before_upload(), clock::monotonic());
+            let (size, sent_at) =
+                (replica.archive().piece_size.before_upload(), clock::monotonic());
             self.put(gathered).await?;
-            shared.archive.piece_size.after_upload(size, clock::monotonic() - sent_at);
+            replica.archive().piece_size.after_upload(size, clock::monotonic() - sent_at);
             let now_at = folder_id().await;
-            lock(&shared.archive.listings).note_upload(now_at);
+            lock(&replica.archive().listings).note_upload(now_at);
             // The first piece makes its folder. Otherwise the log is kept until a listing has shown what the store has.
             ensure!(
                 folder.is_none() || now_at == folder,
                 "the archive's directory was replaced during an upload"
             );
-            shared.archive.note_archived(next.before.0);
+            replica.archive().note_archived(next.before.0);
         }
         let (index, term) = (next.before.0.0, next.before.1.0);
         if lists {
-            lock(&shared.archive.listings).note(begun, folder);
+            lock(&replica.archive().listings).note(begun, folder);
         }
         let more = next.before.0 < last;
         let until_ms = if more { 0 } else { until_ms };
@@ -148,7 +144,7 @@ impl Archiver {
 
     /// Finds where the archive ends, and the log behind that.
     async fn next(&self, request: &v1::ArchiveLogRequest, lists: bool) -> anyhow::Result<Next> {
-        let shard = self.handle.shared.shard;
+        let shard = self.replica.shard();
         let archive = match lists {
             true => Some(self.own_archive().await?),
             false => None,
@@ -165,18 +161,17 @@ impl Archiver {
              recovery went on from one: move the directory {} out of the store, keep it, and make a backup",
             self.cluster_id
         );
-        let (log, read) = (self.node.log.clone(), self.piece_reader());
-        let shared = Arc::clone(&self.handle.shared);
+        let (replica, read) = (Arc::clone(&self.replica), self.piece_reader());
         let found = tokio::task::spawn_blocking(move || {
-            let (stored, mut reader) = log.load(shard).context("the log writer stopped")??;
+            let (stored, mut reader) = replica.load_log()?;
             reader.refuse_beyond(entry_bytes_max);
             let stored = stored.context("there is no log")?;
             // A copy that was made from a checkpoint has no log before that. After a failure another replica is asked.
             let lacking =
                 archived.map(|(index, _)| index.0 + 1).filter(|next| *next <= stored.truncated.0.0);
-            if let Some(next) = lacking.filter(|_| !shared.role.is_leader()) {
+            if let Some(next) = lacking.filter(|_| !replica.state().is_leader) {
                 ensure!(
-                    shared.archive.unarchivable.swap(next, Ordering::Relaxed) == next,
+                    replica.archive().unarchivable.swap(next, Ordering::Relaxed) == next,
                     "the log of this follower begins too late"
                 );
             }
@@ -190,7 +185,7 @@ impl Archiver {
 
     /// The end of what is in the store of this shard's log.
     async fn own_archive(&self) -> anyhow::Result<ShardLog> {
-        let (shard, cluster_id) = (self.handle.shared.shard.0, self.cluster_id.clone());
+        let (shard, cluster_id) = (self.replica.shard().0, self.cluster_id.clone());
         let mut log = self.store.end_of_log(&cluster_id, shard, LISTED_PIECES).await?;
         // They only take room, and the next listing tries again.
         let _ = self.store.remove_abandoned(&cluster_id, shard).await;
@@ -200,7 +195,7 @@ impl Archiver {
             ShardArchive { objects, cluster_id: &cluster_id, shard }.read_founding(&mut log);
             log
         });
-        let (log, own) = (read.await.context("read the archive")?, self.handle.shared.founding());
+        let (log, own) = (read.await.context("read the archive")?, self.replica.founding());
         let backups = match log.pieces.is_empty() {
             true => self.store.manifests(&self.cluster_id).await?,
             false => Vec::new(),
@@ -217,7 +212,7 @@ impl Archiver {
     /// The sentinel that was told of a gap may have gone before a backup was made. In doubt there is one: that costs
     /// a backup, and an error would stop the archiving.
     async fn has_open_gap(&self, archive: &ShardLog) -> bool {
-        let shard = self.handle.shared.shard.0;
+        let shard = self.replica.shard().0;
         let mut backups = self.store.manifests(&self.cluster_id).await.unwrap_or_default();
         backups.retain(|backup| backup.may_be_of(shard, &archive.founding));
         archive.has_gap_after(backups.iter().rev().find_map(|backup| backup.part(shard)))
@@ -225,7 +220,7 @@ impl Archiver {
 
     /// For a thread that may block: the entries of a piece, as far as it can be read.
     fn piece_reader(&self) -> impl Fn(&Piece) -> Vec<entries::Entry> + use<> {
-        let folder = archive::folder(&self.cluster_id, self.handle.shared.shard.0);
+        let folder = archive::folder(&self.cluster_id, self.replica.shard().0);
         let (store, keys, runtime) = (self.store.clone(), self.keys.clone(), Handle::current());
         move |piece| {
             let name = format!("{folder}/{}", piece.name());
@@ -243,17 +238,17 @@ impl Archiver {
         last: LogIndex,
         until_ms: u64,
     ) -> anyhow::Result<(Box<dyn LogReader>, Option<Gathered>)> {
-        let shared = &self.handle.shared;
-        let (shard, ahead_ms) = (shared.shard, shared.time.clock_ahead_ms());
-        let engine = shared.engine.get().context("the replica is being opened")?;
+        let replica = &self.replica;
+        let (shard, ahead_ms) = (replica.shard(), replica.state().clock_ahead_ms);
+        let engine = replica.engine().context("the replica is being opened")?;
         let mut heading = Heading::new(shard.0, engine.databases, engine.hash_seed, ahead_ms);
         heading.shards = self.shards;
-        let bytes = shared.archive.piece_size.within(holdfast_platform::memory::unused());
-        let shared = Arc::clone(shared);
+        let bytes = replica.archive().piece_size.within(holdfast_platform::memory::unused());
+        let replica = Arc::clone(replica);
         let gathered = tokio::task::spawn_blocking(move || {
             // After a failure another replica is asked, which may have the entry.
             let may_skip =
-                |index| shared.archive.unarchivable.swap(index, Ordering::Relaxed) == index;
+                |index| replica.archive().unarchivable.swap(index, Ordering::Relaxed) == index;
             let (before, found) =
                 read_around_damage(&*reader, shard, (before, last, end), bytes, may_skip)?;
             if found.is_empty() {
@@ -266,7 +261,7 @@ impl Archiver {
 
     async fn put(&self, gathered: Gathered) -> anyhow::Result<()> {
         let Gathered { piece, content } = gathered;
-        let folder = archive::folder(&self.cluster_id, self.handle.shared.shard.0);
+        let folder = archive::folder(&self.cluster_id, self.replica.shard().0);
         let (name, len) = (format!("{folder}/{}", piece.name()), content.len() as u64);
         let content = Cursor::new(content);
         transfer::upload(
@@ -340,7 +335,7 @@ fn read_around_damage(
 
 /// The entry after which this log goes on where the archive ends, and whether the two do not meet.
 /// `None`: this log does not go that far yet.
-pub(crate) fn follow(
+pub fn follow(
     shard: ShardId,
     stored: &StoredState,
     reader: &dyn LogReader,
@@ -406,7 +401,7 @@ fn has(shard: ShardId, stored: &StoredState, reader: &dyn LogReader, place: Plac
 }
 
 /// The term of an entry, if the log has it or begins after it.
-pub(crate) fn term_at(
+pub fn term_at(
     shard: ShardId,
     stored: &StoredState,
     reader: &dyn LogReader,
@@ -429,7 +424,7 @@ fn read_term(
     Ok(found.first().map(|entry| Term(entry.term)))
 }
 
-pub(crate) fn gathered(
+pub fn gathered(
     heading: &Heading,
     found: &[Entry],
     before: Place,
@@ -465,8 +460,8 @@ pub(crate) fn gathered(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::shared::replica::archive::{LIST_EVERY, Listings, PieceSize};
-    use holdfast_backup::archive::PIECE_BYTES;
+    use crate::agent::progress::{LIST_EVERY, Listings, PieceSize};
+    use crate::archive::PIECE_BYTES;
     use holdfast_consensus::log::memory::MemoryStore;
     use holdfast_consensus::{LogStore, LogWrite};
     use holdfast_proto::ids::RaftId;

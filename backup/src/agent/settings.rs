@@ -1,16 +1,16 @@
 //! Stores the users and settings that a sentinel sends, with the clients' CA. The node keeps none of it: it has the backup key
 //! and the store, which the sentinels have not.
 
-use crate::backup::{Backups, Failure};
+use super::{Backups, Failure};
+use crate::{KeyRing, configuration, manifest};
 use anyhow::Context as _;
-use holdfast_backup::{KeyRing, configuration, manifest};
 use holdfast_proto::v1;
 use std::io::ErrorKind;
 use tonic::Status;
 
 impl Backups {
     /// Adds what the sentinels do not know.
-    pub(crate) fn complete(
+    pub(super) fn complete(
         &self,
         topology: &v1::Topology,
         configuration: v1::Configuration,
@@ -26,15 +26,17 @@ impl Backups {
         v1::Configuration { client_ca: client_ca.unwrap_or_default(), founding, ..configuration }
     }
 
-    pub(crate) async fn archive_configuration(
+    /// Stores users and settings after a change.
+    pub async fn archive_configuration(
         &self,
-        cluster_id: &str,
-        changed: &v1::Configuration,
+        topology: &v1::Topology,
+        changed: v1::Configuration,
     ) -> Result<(), Status> {
+        let changed = self.complete(topology, changed);
         let shared = self.store()?;
         let archived = async {
             let keys = KeyRing::load(&shared.config().key_file)?;
-            configuration::archive(&shared.open()?, &keys, cluster_id, changed).await
+            configuration::archive(&shared.open()?, &keys, &self.cluster_id, &changed).await
         };
         Ok(archived.await.context("archive users and settings").map_err(Failure::from)?)
     }

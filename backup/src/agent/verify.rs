@@ -1,14 +1,12 @@
 //! The weekly proof of a backup, on an order of the sentinels.
 
-use crate::backup::watched_reader::WatchedReader;
-use crate::backup::{Backups, Failure};
-use crate::shared::NodeShared;
+use super::watched_reader::WatchedReader;
+use super::{Backups, Failure};
+use crate::drill::{self, Proof};
+use crate::rebuild::{Objects as _, Vault};
+use crate::{BackupError, Manifest, ShardPart};
 use anyhow::{Context, ensure};
-use holdfast_backup::drill::{self, Proof};
-use holdfast_backup::rebuild::{Objects as _, Vault};
-use holdfast_backup::{BackupError, Manifest, ShardPart};
 use holdfast_engine::rdb;
-use holdfast_platform::config_file::to_hex;
 use holdfast_platform::{clock, memory};
 use std::cell::Cell;
 use std::io::{self, Read};
@@ -25,10 +23,10 @@ const RESERVE_BYTES_MAX: u64 = 512 << 20;
 
 impl Backups {
     /// Drills a backup. Returns what is wrong with it; an error is about the store, or about this build.
-    pub(crate) async fn verify(&self, node: &NodeShared, backup: &str) -> Result<String, Status> {
+    pub async fn verify(&self, backup: &str) -> Result<String, Status> {
         let vault = Vault::new(self.config()?)
             .map_err(|error| Failure::from(anyhow::Error::from(error)))?;
-        let (cluster_id, backup) = (to_hex(&node.cluster_id), backup.to_owned());
+        let (cluster_id, backup) = (self.cluster_id.clone(), backup.to_owned());
         let outage =
             BackupError::Store { url: vault.store.url().to_owned(), reason: String::new() }
                 .to_string();
@@ -46,8 +44,7 @@ impl Backups {
             Ok(()) => Ok(String::new()),
             // It comes wrapped in errors of readers, some of which keep only its text.
             Err(error)
-                if format!("{error:#}").contains(&outage)
-                    || crate::backup::restore::is_too_new(&error) =>
+                if format!("{error:#}").contains(&outage) || super::restore::is_too_new(&error) =>
             {
                 Err(Failure::from(error).into())
             }

@@ -6,7 +6,7 @@ use std::io::{self, Read};
 const LOOK_EVERY_BYTES: usize = 64 << 10;
 
 /// Fails once memory is short.
-pub(crate) struct WatchedReader<R, F> {
+pub(super) struct WatchedReader<R, F> {
     file: R,
     is_short: F,
     unseen_bytes: usize,
@@ -14,12 +14,12 @@ pub(crate) struct WatchedReader<R, F> {
 }
 
 impl<R, F> WatchedReader<R, F> {
-    pub(crate) fn new(file: R, is_short: F) -> Self {
+    pub(super) fn new(file: R, is_short: F) -> Self {
         Self { file, is_short, unseen_bytes: 0, was_short: false }
     }
 
     /// The rest of the file, if that is why reading has failed.
-    pub(crate) fn rest_if_short(self) -> Option<R> {
+    pub(super) fn rest_if_short(self) -> Option<R> {
         self.was_short.then_some(self.file)
     }
 }
