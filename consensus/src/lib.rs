@@ -10,7 +10,8 @@
 //! a loss; [`log`] stores that
 //! ([`log::memory`] for tests and simulation, [`log::engine`] on disk, [`log::writer`] the thread
 //! that groups writes of all replicas, [`log::side_record`] the amnesia rule); [`transport`] moves
-//! messages between processes; [`testing`] is a deterministic cluster for tests.
+//! messages between processes, and [`pacing`] delays those that no commit waits for;
+//! [`testing`] is a deterministic cluster for tests.
 
 #![forbid(unsafe_code)]
 // The raft crate's messages have private fields: there is no other way to fill them in.
@@ -21,10 +22,12 @@ mod convert;
 pub mod deputy;
 mod effects;
 mod error;
+pub mod kind;
 mod lease;
 pub mod log;
 mod membership;
 pub mod output;
+pub mod pacing;
 pub mod read_budget;
 mod recovery;
 mod replay;

@@ -17,13 +17,13 @@ use crate::shared::cluster_clock::ClusterClock;
 use crate::shared::loops::Loops;
 use crate::shared::messages::{ShardHandle, ToConsensus, ToExecutor};
 use crate::shared::{NodeShared, Registry};
-use crate::storage::damaged_log;
 use crate::storage::data_dir::{DataDir, Identity, IdentityKeeper};
 use crate::storage::marker;
 use crate::storage::topology_cache;
 use anyhow::Context;
 use bytes::Bytes;
 use holdfast_backup::agent::Backups;
+use holdfast_consensus::log::damaged;
 use holdfast_consensus::log::side_record::{SideRecord, boot_id};
 use holdfast_consensus::log::writer::{LogWriter, LogWriterConfig};
 use holdfast_consensus::transport::{Transport, TransportConfig};
@@ -729,11 +729,11 @@ fn open_log(
 ) -> anyhow::Result<(LogWriter, BTreeMap<ShardId, RaftId>)> {
     let policy = sync_policy(mode);
     let folder = data.raft_dir();
-    let mut store = damaged_log::open_store(&folder, room, has_other_copies)
+    let mut store = damaged::open_store(&folder, room, has_other_copies)
         .with_context(|| format!("open the log in {}", folder.display()))?;
     let side = SideRecord::open(&folder, &boot_id()?, policy, &mut store)
         .with_context(|| format!("open the record of the log in {}", folder.display()))?;
-    let stored = damaged_log::stored_replicas(&mut store).context("read the log")?;
+    let stored = damaged::stored_replicas(&mut store).context("read the log")?;
     let consensus = consensus.clone();
     let on_persisted = move |written: &[(ShardId, u64)]| {
         for &(shard, number) in written {

@@ -12,9 +12,11 @@ use crate::state::{CheckpointMeta, Entry, HardState, Recovery, StoredState};
 /// The note that a node keeps in its data directory and in the folder of its log, which may be on a disk of its own. A sentinel's log has none.
 pub const LOG_OPENED: &str = "log-opened";
 
+pub mod damaged;
 pub mod engine;
 mod failed_sync;
 mod files;
+pub mod index;
 pub mod memory;
 mod open_files;
 pub mod side_record;

@@ -9,8 +9,6 @@
 mod apply_lag;
 mod catch_up;
 mod group;
-mod log_index;
-mod pacing;
 mod proposal;
 mod scrubs;
 mod shard_clock;
@@ -37,13 +35,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc::UnboundedSender;
-
-/// Of messages, as the raft crate numbers them.
-const APPEND: u32 = 3;
-const APPEND_RESPONSE: u32 = 4;
-const VOTE_RESPONSE: u32 = 6;
-const HEARTBEAT: u32 = 8;
-const HEARTBEAT_RESPONSE: u32 = 9;
 
 /// The length of a Raft tick.
 pub(crate) const TICK: Duration = Duration::from_millis(50);

@@ -23,10 +23,11 @@ use crate::shared::messages::{HostEvent, ToConsensus, ToExecutor};
 use crate::shared::{NodeShared, Registry};
 use crate::storage::checkpoint_disk::CheckpointDisk;
 use crate::storage::checkpoint_disk::CheckpointEvent;
-use crate::storage::damaged_log::stored_replicas;
 use crate::storage::marker::{self, Marker};
 use anyhow::Context;
 use bytes::BytesMut;
+use holdfast_consensus::kind::TIMEOUT_NOW;
+use holdfast_consensus::log::damaged::stored_replicas;
 use holdfast_consensus::log::memory::MemoryStore;
 use holdfast_consensus::log::side_record::Decision;
 use holdfast_consensus::log::writer::{LogQueue, SharedSideRecord};
@@ -65,9 +66,6 @@ pub use holdfast_platform::room::Room;
 pub fn set_clock(monotonic: Duration, wall_us: u64) {
     clock::set_virtual(monotonic, wall_us);
 }
-
-/// The kind of message by which a leader has another replica take over.
-const TIMEOUT_NOW: u32 = 14;
 
 /// A machine's disk as a process that opens replicas sees it.
 struct Disk {

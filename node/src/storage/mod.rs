@@ -2,7 +2,6 @@
 
 pub(crate) mod checkpoint_disk;
 pub(crate) mod checkpoint_files;
-pub(crate) mod damaged_log;
 pub(crate) mod data_dir;
 pub(crate) mod kept;
 pub(crate) mod loads;

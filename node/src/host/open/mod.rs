@@ -12,13 +12,13 @@ use crate::shared::messages::{GroupParts, HostEvent, ShardHandle, ToConsensus};
 use crate::shared::replica::{LongEntries, ShardShared};
 use crate::storage::checkpoint_disk::load_checkpoint;
 use crate::storage::checkpoint_files::{self};
-use crate::storage::damaged_log::{self, LogVisitor};
 use crate::storage::data_dir::DataDir;
 use crate::storage::loads::{Advice, Loads};
 use crate::storage::marker::Life;
 use anyhow::Context;
 use holdfast_backup::agent::Backups;
 use holdfast_backup::agent::restore::Restored;
+use holdfast_consensus::log::damaged;
 use holdfast_consensus::log::side_record::Decision;
 use holdfast_consensus::log::writer::LogWriterHandle;
 use holdfast_consensus::log::{is_surely_only_voter, newest_data};
@@ -47,6 +47,10 @@ const LEASE_MIN: Duration = Duration::from_millis(32);
 /// More elections than a group holds without any sentinel hearing of one.
 const TERMS_PER_RECOVERY: u64 = 100_000;
 
+/// Is shown a replica's log for as long as that is open.
+pub(crate) type LogVisitor<'a> =
+    &'a mut dyn FnMut(&StoredState, &dyn LogReader) -> anyhow::Result<()>;
+
 /// Where replicas are found and left; calls block.
 pub(crate) trait ReplicaDisk: Send + Sync {
     /// For the checkpoints of a shard's replica.
@@ -55,7 +59,7 @@ pub(crate) trait ReplicaDisk: Send + Sync {
     fn load_log(&self, shard: ShardId)
     -> anyhow::Result<(Option<StoredState>, Box<dyn LogReader>)>;
 
-    /// See [`damaged_log::visit`].
+    /// See [`damaged::visit`].
     fn visit_damaged_log(
         &self,
         _: ShardId,
@@ -201,7 +205,7 @@ impl ReplicaDisk for DataDisk {
         replicas: RangeInclusive<RaftId>,
         visit: LogVisitor<'_>,
     ) -> anyhow::Result<()> {
-        damaged_log::visit(&self.data.raft_dir(), shard, replicas, visit)
+        damaged::visit(&self.data.raft_dir(), shard, replicas, visit)
     }
 
     fn read_aside(&self, read: &mut (dyn FnMut() + Send)) {

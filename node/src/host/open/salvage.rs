@@ -1,5 +1,5 @@
 //! What a shard can go on from when none of its replicas may run: what is offered to the operator (`holdfast recover`), and
-//! how the chosen log comes back from where [`crate::storage::damaged_log`] has put it. Where no log reaches as far, a checkpoint alone will do.
+//! how the chosen log comes back from where [`holdfast_consensus::log::damaged`] has put it. Where no log reaches as far, a checkpoint alone will do.
 
 use crate::host::open::{ReplicaDisk, engine_config_of, has_run, last_entry_ms};
 use crate::hosting::{self, OpenError, Opening};

@@ -2,12 +2,13 @@
 //! keeps less of its log, and a follower stays behind rather than fill its disk.
 
 use super::Group;
-use crate::raft::log_index::{self, Extent};
-use crate::raft::{HEARTBEAT, HEARTBEAT_RESPONSE, Shell};
+use crate::raft::Shell;
 use crate::shared::messages::{HostEvent, ToExecutor};
 use crate::shared::records::{InternalRecord, without_commands};
 use bytes::Bytes;
 use holdfast_consensus::PeerProgress;
+use holdfast_consensus::kind::{HEARTBEAT, HEARTBEAT_RESPONSE};
+use holdfast_consensus::log::index::{self as log_index, Extent};
 use holdfast_platform::room::{Lack, Room};
 use holdfast_platform::sync::lock;
 use holdfast_proto::frame::{FRAME_LEN_MAX, Response};

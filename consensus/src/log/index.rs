@@ -19,7 +19,7 @@ static OF_ALL: AtomicU64 = AtomicU64::new(0);
 
 /// Of one replica, counted until this is dropped.
 #[derive(Default)]
-pub(super) struct EntryCount {
+pub struct EntryCount {
     counted: u64,
     /// When a new checkpoint was asked for, and which one there was then.
     asked: Option<(Duration, u64)>,
@@ -27,31 +27,31 @@ pub(super) struct EntryCount {
 
 /// Indexes in one log.
 #[derive(Clone, Copy)]
-pub(super) struct Extent {
+pub struct Extent {
     /// The last one that is dropped.
-    pub(super) truncated: u64,
-    pub(super) checkpoint: u64,
-    pub(super) applied: u64,
+    pub truncated: u64,
+    pub checkpoint: u64,
+    pub applied: u64,
 }
 
 /// What a replica does about it.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Remedy {
-    pub(super) drop_to: Option<u64>,
+pub struct Remedy {
+    pub drop_to: Option<u64>,
     /// Also what the archive or a follower still needs.
-    pub(super) is_urgent: bool,
-    pub(super) needs_checkpoint: bool,
+    pub is_urgent: bool,
+    pub needs_checkpoint: bool,
 }
 
 impl EntryCount {
     /// Returns those of all replicas.
-    pub(super) fn count(&mut self, entries: u64) -> u64 {
+    pub fn count(&mut self, entries: u64) -> u64 {
         let more = entries.wrapping_sub(std::mem::replace(&mut self.counted, entries));
         OF_ALL.fetch_add(more, Ordering::Relaxed).wrapping_add(more)
     }
 
     /// Whether to ask for the one after `checkpoint` now.
-    pub(super) fn asks(&mut self, now: Duration, checkpoint: u64) -> bool {
+    pub fn asks(&mut self, now: Duration, checkpoint: u64) -> bool {
         let asks = self.asked.is_none_or(|(at, of)| of != checkpoint || now >= at + ASK_EVERY);
         if asks {
             self.asked = Some((now, checkpoint));
@@ -67,13 +67,13 @@ impl Drop for EntryCount {
 }
 
 /// Whether so many entries are too many for a node.
-pub(super) fn are_many(of_all: u64, memory_bytes: u64) -> bool {
+pub fn are_many(of_all: u64, memory_bytes: u64) -> bool {
     of_all * ENTRY_BYTES > Class::Replication.guaranteed_bytes(memory_bytes)
 }
 
 impl Extent {
     /// While entries [`are_many`].
-    pub(super) fn remedy(self, of_all: u64, memory_bytes: u64, replicas: u64) -> Remedy {
+    pub fn remedy(self, of_all: u64, memory_bytes: u64, replicas: u64) -> Remedy {
         let share =
             Class::Replication.guaranteed_bytes(memory_bytes) / replicas.max(1) / ENTRY_BYTES;
         // Each remedy costs a sync, so it has to be worth a part of that.

@@ -4,7 +4,7 @@
 //! furthest get each entry at once. If one of them falters, another overtakes it within [`PERIOD`] and takes its
 //! place. To Raft all this is a network that delays messages.
 
-use super::{APPEND, APPEND_RESPONSE};
+use crate::kind::{APPEND, APPEND_RESPONSE};
 use holdfast_proto::ids::RaftId;
 use holdfast_proto::v1;
 use std::cmp::Reverse;
@@ -15,8 +15,9 @@ const PERIOD: Duration = Duration::from_millis(4);
 /// Beyond this the bytes cost more than the waking, and the transport's thread would have to write them.
 const BYTES_MAX: usize = 32 * 1024;
 
+/// Of one leader.
 #[derive(Default)]
-pub(super) struct Pacing {
+pub struct Pacing {
     /// The other voters; who has most comes first, and of equals who had it first.
     followers: Vec<Follower>,
 }
@@ -32,7 +33,7 @@ struct Follower {
 
 impl Pacing {
     /// Nothing is delayed while the membership changes. What was is lost, as any message may be.
-    pub(super) fn follow(&mut self, own: RaftId, members: &v1::Membership) {
+    pub fn follow(&mut self, own: RaftId, members: &v1::Membership) {
         let votes = |id: &u64| {
             *id != own.0 && members.voters_outgoing.is_empty() && members.voters.contains(id)
         };
@@ -48,7 +49,7 @@ impl Pacing {
         self.followers.iter().position(|follower| follower.raft_id == raft_id)
     }
 
-    pub(super) fn hear(&mut self, message: &v1::RaftMessage) {
+    pub fn hear(&mut self, message: &v1::RaftMessage) {
         let acknowledges = message.kind == APPEND_RESPONSE && !message.reject;
         if let Some(place) = self.place(message.from).filter(|_| acknowledges) {
             self.followers[place].acknowledged = message.index;
@@ -57,7 +58,7 @@ impl Pacing {
     }
 
     /// Takes the appends out of `messages` that may wait, and puts in those that are due.
-    pub(super) fn pace(&mut self, now: Duration, messages: &mut Vec<v1::RaftMessage>) {
+    pub fn pace(&mut self, now: Duration, messages: &mut Vec<v1::RaftMessage>) {
         let needed = self.followers.len().div_ceil(2);
         for (place, follower) in self.followers.iter_mut().enumerate() {
             let (to, mut due) = (follower.raft_id, Vec::new());
@@ -76,7 +77,7 @@ impl Pacing {
     }
 
     /// When [`Pacing::pace`] is due.
-    pub(super) fn wake_at(&self) -> Option<Duration> {
+    pub fn wake_at(&self) -> Option<Duration> {
         let waiting = self.followers.iter().filter(|follower| follower.delayed.is_some());
         waiting.map(|follower| follower.next_at).min()
     }

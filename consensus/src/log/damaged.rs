@@ -1,9 +1,9 @@
 //! A log that cannot be read is given up as a whole, so that its replicas are replaced. Its files stay in
 //! `raft.damaged-<number>/`: if no other copy has more, a shard goes on from what can be read there (`holdfast recover`).
 
-use holdfast_consensus::log::engine::{RaftEngineOptions, RaftEngineStore};
-use holdfast_consensus::log::side_record::{SideRecord, boot_id};
-use holdfast_consensus::{LogError, LogReader, LogStore, StoredState};
+use crate::log::engine::{RaftEngineOptions, RaftEngineStore};
+use crate::log::side_record::{SideRecord, boot_id};
+use crate::{LogError, LogReader, LogStore, StoredState};
 use holdfast_platform::room::Room;
 use holdfast_platform::sync::lock;
 use holdfast_proto::ids::{RaftId, ShardId};
@@ -14,7 +14,7 @@ use std::sync::Mutex;
 
 /// Opens the log in `folder`, or an empty one in place of a damaged one. It is not given up for an entry that no
 /// replica needs. On a node with an only copy an operator decides about other damage than an entry's.
-pub(crate) fn open_store(
+pub fn open_store(
     folder: &Path,
     room: &Room,
     has_other_copies: bool,
@@ -52,22 +52,18 @@ fn given_up(folder: &Path) -> std::io::Result<BTreeMap<u64, PathBuf>> {
     Ok(found)
 }
 
-/// Is shown a replica's log for as long as that is open.
-pub(crate) type LogVisitor<'a> =
-    &'a mut dyn FnMut(&StoredState, &dyn LogReader) -> anyhow::Result<()>;
-
 /// Shows the latest of these replicas of a shard that logs have which were given up beside `folder`.
-pub(crate) fn visit(
+pub fn visit<E: From<LogError>>(
     folder: &Path,
     shard: ShardId,
     replicas: RangeInclusive<RaftId>,
-    visit: LogVisitor<'_>,
-) -> anyhow::Result<()> {
+    mut visit: impl FnMut(&StoredState, &dyn LogReader) -> Result<(), E>,
+) -> Result<(), E> {
     /// A log can be open only once.
     static OPEN: Mutex<()> = Mutex::new(());
     let _alone = lock(&OPEN);
     let mut latest: Option<(StoredState, RaftEngineStore)> = None;
-    for aside in given_up(folder)?.into_values().rev() {
+    for aside in given_up(folder).map_err(LogError::from)?.into_values().rev() {
         // None can be later. Older logs are those of failing disks, and may not be read at all.
         if latest.as_ref().is_some_and(|(known, _)| known.raft_id == *replicas.end()) {
             break;
@@ -83,10 +79,8 @@ pub(crate) fn visit(
 }
 
 /// The replicas that a log store has something of.
-pub(crate) fn stored_replicas(
-    store: &mut dyn holdfast_consensus::LogStore,
-) -> Result<std::collections::BTreeMap<ShardId, RaftId>, LogError> {
-    let mut stored = std::collections::BTreeMap::new();
+pub fn stored_replicas(store: &mut dyn LogStore) -> Result<BTreeMap<ShardId, RaftId>, LogError> {
+    let mut stored = BTreeMap::new();
     for shard in store.shards() {
         stored.extend(store.load(shard)?.map(|state| (shard, state.raft_id)));
     }
@@ -96,9 +90,9 @@ pub(crate) fn stored_replicas(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use holdfast_consensus::log::writer::SyncPolicy;
-    use holdfast_consensus::state::{CheckpointMeta, Entry};
-    use holdfast_consensus::{LogWrite, log::readable_part};
+    use crate::log::writer::SyncPolicy;
+    use crate::state::{CheckpointMeta, Entry};
+    use crate::{LogWrite, log::readable_part};
     use holdfast_proto::ids::{LogIndex, Term};
 
     const SHARD: ShardId = ShardId(1);
@@ -154,7 +148,7 @@ mod tests {
                     last = Some(readable_part(log, SHARD, stored)?.last);
                     Ok(())
                 };
-                visit(&folder, SHARD, REPLICA..=REPLICA, &mut look).unwrap();
+                visit::<LogError>(&folder, SHARD, REPLICA..=REPLICA, &mut look).unwrap();
                 assert_eq!(last, Some((LogIndex(victim - 1), Term(1))));
                 let (number, aside) = given_up(&folder).unwrap().pop_last().unwrap();
                 std::fs::rename(aside, folder.with_extension(format!("damaged-{}", number + 1)))
@@ -166,7 +160,7 @@ mod tests {
 
     #[test]
     fn a_loss_of_power_may_tear_any_entry_that_was_not_synced() {
-        use holdfast_consensus::log::side_record::SyncedTo;
+        use crate::log::side_record::SyncedTo;
         let (os, always) = (SyncPolicy::Os, SyncPolicy::Always);
         for (policy, synced, is_cut, last) in [
             (os, 4, true, 4),
