@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use holdfast_memory::pool::{Account, Class};
 use holdfast_proto::ids::{LogIndex, RaftId, ShardId};
 
-use crate::read_budget::ReadBudget;
 use crate::state::Recovery;
 
 /// Options of one replica. [`ReplicaConfig::new`] has the defaults that the project runs with.
@@ -60,8 +60,9 @@ pub struct ReplicaConfig {
     /// Stored entries that are read for followers in one step, and one more however long; default 8 MiB. Raft joins all that
     /// it may send into one message, and counts only how many it has joined.
     pub read_to_send_bytes: u64,
-    /// For such reads, together with other groups.
-    pub read_budget: ReadBudget,
+    /// Reserves such reads until they are sent. None begins while its class is full: each group reads one entry at least,
+    /// and a follower that returns answers all groups in the same moment.
+    pub read_to_send_account: Account,
     /// Uncommitted payload of a leader beyond which proposals are refused as busy, and payload that a follower's
     /// disk has not taken beyond which it takes no more; default 64 MiB.
     pub max_uncommitted_size: u64,
@@ -114,7 +115,7 @@ impl ReplicaConfig {
             max_size_per_msg: 1 << 20,
             max_inflight_msgs: 128,
             read_to_send_bytes: 8 << 20,
-            read_budget: ReadBudget::default(),
+            read_to_send_account: Account::new(Class::CatchUp),
             max_uncommitted_size: 64 << 20,
             max_committed_size_per_ready: 16 << 20,
             cache_bytes: 16 << 20,

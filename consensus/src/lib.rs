@@ -28,7 +28,6 @@ pub mod log;
 mod membership;
 pub mod output;
 pub mod pacing;
-pub mod read_budget;
 mod recovery;
 mod replay;
 pub mod replica;
@@ -46,6 +45,5 @@ pub use error::{
 pub use log::{LogError, LogReader, LogStore, LogWrite};
 pub use membership::MembershipChange;
 pub use output::{Committed, EntryKind, Outputs, Role, RoleChange, SnapshotToInstall};
-pub use read_budget::ReadBudget;
 pub use replica::{PeerProgress, Replica};
 pub use state::{CheckpointMeta, Entry, HardState, Recovery, StoredState};

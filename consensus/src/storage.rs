@@ -4,6 +4,7 @@ use std::cell::Cell;
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use holdfast_memory::pool::Account;
 use holdfast_proto::ids::{LogIndex, ShardId, Term};
 use raft::eraftpb::{ConfState, Snapshot};
 use raft::{GetEntriesContext, RaftState, Storage, StorageError};
@@ -11,7 +12,6 @@ use raft::{GetEntriesContext, RaftState, Storage, StorageError};
 use crate::config::ReplicaConfig;
 use crate::convert::membership_from_wire;
 use crate::log::{LogError, LogReader};
-use crate::read_budget::ReadBudget;
 use crate::snapshot::wrap_snapshot;
 use crate::state::{CheckpointMeta, Entry, HardState, StoredState};
 
@@ -56,7 +56,7 @@ pub(crate) struct GroupStorage {
     /// Since the last `Ready`; see [`ReplicaConfig::read_to_send_bytes`].
     read_to_send: Cell<u64>,
     read_to_send_max: u64,
-    read_budget: ReadBudget,
+    read_to_send_account: Account,
     refuses_reads_to_send: Cell<bool>,
 }
 
@@ -88,7 +88,7 @@ impl GroupStorage {
             snapshot_wanted: Cell::new(false),
             read_to_send: Cell::new(0),
             read_to_send_max: cfg.read_to_send_bytes,
-            read_budget: cfg.read_budget.clone(),
+            read_to_send_account: cfg.read_to_send_account.clone(),
             refuses_reads_to_send: Cell::new(false),
         }
     }
@@ -282,7 +282,7 @@ impl Storage for GroupStorage {
                 return Err(raft::Error::Store(StorageError::LogTemporarilyUnavailable));
             }
             let is_to_send = context.can_async();
-            let is_used_up = self.read_budget.is_used_up();
+            let is_used_up = self.read_to_send_account.is_class_full();
             if is_to_send && (is_used_up || self.read_to_send.get() >= self.read_to_send_max) {
                 return Err(raft::Error::Store(StorageError::LogTemporarilyUnavailable));
             }
@@ -291,7 +291,8 @@ impl Storage for GroupStorage {
                 let bytes: u64 = out.iter().map(entry_bytes).sum();
                 self.read_to_send.update(|read| read + bytes);
                 if let Some(longest) = out.iter_mut().max_by_key(|entry| entry.data.len()) {
-                    self.read_budget.charge(bytes, &mut longest.data);
+                    let reservation = self.read_to_send_account.reserve(bytes);
+                    longest.data = reservation.attach(std::mem::take(&mut longest.data));
                 }
             }
             if (out.len() as u64) < stored_high - low {

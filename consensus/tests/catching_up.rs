@@ -3,7 +3,8 @@
 #![allow(clippy::unwrap_used)]
 
 use holdfast_consensus::testing::{Cluster, SHARD, World};
-use holdfast_consensus::{Outputs, ReadBudget, ReplicaConfig};
+use holdfast_consensus::{Outputs, ReplicaConfig};
+use holdfast_memory::pool::{Class, Pool};
 use holdfast_proto::ids::RaftId;
 use holdfast_proto::v1;
 use raft::eraftpb::MessageType;
@@ -106,11 +107,13 @@ fn what_is_under_way_fits_a_small_share() {
 
 #[test]
 fn nothing_more_is_read_while_others_have_much_waiting() {
-    static BUDGET: std::sync::LazyLock<ReadBudget> =
-        std::sync::LazyLock::new(|| ReadBudget::new(MIB as u64));
+    static POOL: std::sync::LazyLock<&Pool> =
+        std::sync::LazyLock::new(|| Pool::for_test(16 * MIB as u64, 0));
     let [mut first, mut second] = [(); 2].map(|()| {
-        let mut scene =
-            Scene::tuned(|cfg| (cfg.cache_bytes, cfg.read_budget) = (1000, BUDGET.clone()));
+        let mut scene = Scene::tuned(|cfg| {
+            cfg.cache_bytes = 1000;
+            cfg.read_to_send_account = POOL.account(Class::CatchUp);
+        });
         scene.write(3);
         scene.probe();
         scene

@@ -38,7 +38,7 @@ pub(crate) struct Parcel {
     shared: Vec<(usize, SharedMessage)>,
     shared_bytes: usize,
     pub(crate) unasked: Charge,
-    /// For `frames`.
+    /// For what of `frames` was asked for.
     reservation: Option<Reservation>,
 }
 
@@ -74,7 +74,7 @@ impl Parcel {
     pub(crate) fn reserve(&mut self, ledger: &Ledger) {
         if self.frames.len() >= RESERVED_BYTES_MIN {
             let reservation = self.reservation.get_or_insert_with(|| ledger.account.reserve(0));
-            reservation.resize(self.frames.len() as u64);
+            reservation.resize(self.frames.len().saturating_sub(self.unasked.bytes().held) as u64);
         }
     }
 

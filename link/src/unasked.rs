@@ -2,7 +2,7 @@
 //! see of scripts in the log. Nothing holds it back when a link is slow, and it is not sent again when that is made anew.
 //! So a node counts it, from where an executor gathers it until it is written.
 
-use holdfast_memory::pool::{Account, Class};
+use holdfast_memory::pool::{Account, Class, Reservation};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -21,23 +21,29 @@ pub struct Unasked {
 /// The sum of a node's charges.
 pub(crate) struct Ledger {
     to_send: AtomicUsize,
-    held: AtomicUsize,
-    /// For all output that waits, asked for or not.
+    held: Account,
+    /// For all other output that waits.
     pub(crate) account: Account,
 }
 
 impl Default for Ledger {
     fn default() -> Self {
-        let (to_send, held) = Default::default();
-        Self { to_send, held, account: Account::new(Class::Replies) }
+        let [held, account] = [Class::Messages, Class::Replies].map(Account::new);
+        Self { to_send: AtomicUsize::new(0), held, account }
     }
 }
 
 impl Ledger {
+    fn open(self: &Arc<Self>) -> (Arc<Self>, Reservation) {
+        (Arc::clone(self), self.held.reserve(0))
+    }
+
     #[inline]
     pub(crate) fn sum(&self) -> Unasked {
-        let [to_send, held] = [&self.to_send, &self.held].map(|it| it.load(Ordering::Relaxed));
-        Unasked { to_send, held }
+        Unasked {
+            to_send: self.to_send.load(Ordering::Relaxed),
+            held: self.held.reserved() as usize,
+        }
     }
 }
 
@@ -45,17 +51,17 @@ impl Ledger {
 #[derive(Default)]
 pub(crate) struct Charge {
     bytes: Unasked,
-    /// What the ledger has of it.
-    noted: Unasked,
-    ledger: Option<Arc<Ledger>>,
+    /// What the ledger has of `bytes.to_send`.
+    noted: usize,
+    /// With the reservation for `bytes.held`.
+    ledger: Option<(Arc<Ledger>, Reservation)>,
 }
 
 impl Charge {
     /// For memory that no link has to itself.
     pub(crate) fn of_shared(ledger: &Arc<Ledger>, held: usize) -> Self {
         let bytes = Unasked { to_send: 0, held };
-        let mut charge =
-            Self { bytes, noted: Unasked::default(), ledger: Some(Arc::clone(ledger)) };
+        let mut charge = Self { bytes, noted: 0, ledger: Some(ledger.open()) };
         charge.note();
         charge
     }
@@ -69,8 +75,8 @@ impl Charge {
     pub(crate) fn add(&mut self, ledger: &Arc<Ledger>, more: Unasked) {
         self.bytes.to_send += more.to_send;
         self.bytes.held += more.held;
-        if self.bytes.to_send >= self.noted.to_send + STEP_BYTES {
-            self.ledger.get_or_insert_with(|| Arc::clone(ledger));
+        if self.bytes.to_send >= self.noted + STEP_BYTES {
+            self.ledger.get_or_insert_with(|| ledger.open());
             self.note();
         }
     }
@@ -78,16 +84,16 @@ impl Charge {
     /// A shared message has been written.
     pub(crate) fn note_sent(&mut self, bytes: usize) {
         self.bytes.to_send -= bytes;
-        if self.bytes.to_send + STEP_BYTES <= self.noted.to_send {
+        if self.bytes.to_send + STEP_BYTES <= self.noted {
             self.note();
         }
     }
 
     fn note(&mut self) {
-        let Some(ledger) = &self.ledger else { return };
-        let (now, before) = (self.bytes, std::mem::replace(&mut self.noted, self.bytes));
-        ledger.to_send.fetch_add(now.to_send.wrapping_sub(before.to_send), Ordering::Relaxed);
-        ledger.held.fetch_add(now.held.wrapping_sub(before.held), Ordering::Relaxed);
+        let Some((ledger, held)) = &mut self.ledger else { return };
+        let before = std::mem::replace(&mut self.noted, self.bytes.to_send);
+        ledger.to_send.fetch_add(self.noted.wrapping_sub(before), Ordering::Relaxed);
+        held.resize(self.bytes.held as u64);
     }
 }
 

@@ -3,7 +3,9 @@
 //! Whoever holds a buffer holds a [`Reservation`] for it, on an [`Account`] of the buffer's class. Only admission asks
 //! whether there is room. Work that was admitted or committed reserves unconditionally, and so never waits.
 //!
-//! Each class is guaranteed a minimum, and may borrow a third of what the others leave.
+//! Each class of buffers that requests wait for is guaranteed a minimum, and may borrow a third of what the others leave.
+//! The other classes are *capped*: nothing is set aside for them, and their holders shed or stop reading at the cap. So a
+//! slow follower or subscriber never makes a request wait.
 
 use holdfast_platform::clock;
 use holdfast_platform::sync::lock;
@@ -17,6 +19,8 @@ pub const POLL: Duration = Duration::from_millis(2);
 const BACKGROUND_POLL: Duration = Duration::from_millis(10);
 /// The part of the free memory that one class may take. Buffers are copied on their way, and data grow meanwhile.
 const BORROWED_PART: u64 = 3;
+/// The part of the memory that a capped class may take, unless that depends on what is free.
+const CAPPED_PART: u64 = 16;
 
 /// It has no limit until a node starts or the allocator's thread measures one, and so none in a simulation.
 pub(crate) static POOL: Pool = Pool::new();
@@ -31,14 +35,40 @@ pub enum Class {
     Replies,
     /// Loads, transfers and backups of checkpoints.
     Background,
+    /// Capped: entries that leaders have read from the disk for followers, until they are sent.
+    CatchUp,
+    /// Capped: where the log's entries are in its files.
+    LogIndex,
+    /// Capped: the keys that tracking clients have read.
+    Tracking,
+    /// Capped: messages and invalidations, until they are written to their links.
+    Messages,
 }
 
 impl Class {
-    const ALL: [Self; 4] = [Self::Requests, Self::Replication, Self::Replies, Self::Background];
+    const ALL: [Self; 8] = [
+        Self::Requests,
+        Self::Replication,
+        Self::Replies,
+        Self::Background,
+        Self::CatchUp,
+        Self::LogIndex,
+        Self::Tracking,
+        Self::Messages,
+    ];
 
     /// Together 5/32 of the memory, which has to fit into what `maxmemory` leaves.
-    pub fn guaranteed_bytes(self, memory_bytes: u64) -> u64 {
-        memory_bytes / if self == Self::Replication { 16 } else { 32 }
+    fn guaranteed_bytes(self, memory_bytes: u64) -> u64 {
+        match self {
+            Self::Replication => memory_bytes / 16,
+            Self::Requests | Self::Replies | Self::Background => memory_bytes / 32,
+            Self::CatchUp | Self::LogIndex | Self::Tracking | Self::Messages => 0,
+        }
+    }
+
+    /// What it may hold just now in this process.
+    pub fn allowance(self) -> u64 {
+        POOL.allowance(self)
     }
 }
 
@@ -47,9 +77,16 @@ pub fn queue_bytes(memory_bytes: u64, replicas: u64) -> u64 {
     (Class::Replication.guaranteed_bytes(memory_bytes) / replicas).clamp(256 << 10, 256 << 20)
 }
 
+/// What may wait for one other node: as much as new entries and those of [`Class::CatchUp`] take together.
+///
+/// This is no reservation. The queue only refers to entries, which all followers share, and drops messages when it is full.
+pub fn peer_queue_bytes(memory_bytes: u64) -> u64 {
+    Class::Replication.guaranteed_bytes(memory_bytes) + memory_bytes / CAPPED_PART
+}
+
 /// For a node that starts. Until its free memory is measured, each class has its minimum.
 pub fn begin(memory_bytes: u64) {
-    if POOL.memory_bytes.load(Ordering::Relaxed) == 0 {
+    if POOL.memory_bytes.load(Ordering::Relaxed) == u64::MAX {
         POOL.note_free(memory_bytes, 0);
     }
 }
@@ -64,7 +101,11 @@ pub struct Pool {
 impl Pool {
     const fn new() -> Self {
         let reserved = [const { AtomicU64::new(0) }; _];
-        Self { memory_bytes: AtomicU64::new(0), capacity: AtomicU64::new(u64::MAX), reserved }
+        Self {
+            memory_bytes: AtomicU64::new(u64::MAX),
+            capacity: AtomicU64::new(u64::MAX),
+            reserved,
+        }
     }
 
     /// A pool apart from the process's. It is never freed.
@@ -102,7 +143,14 @@ impl Pool {
     }
 
     fn allowance(&self, class: Class) -> u64 {
-        self.guaranteed(class).max(self.left_to(class) / BORROWED_PART)
+        match class {
+            Class::CatchUp | Class::LogIndex | Class::Tracking => {
+                self.memory_bytes.load(Ordering::Relaxed) / CAPPED_PART
+            }
+            // They are lost beyond it, so they get much of what is free.
+            Class::Messages => crate::growth_bytes_max() / 2,
+            _ => self.guaranteed(class).max(self.left_to(class) / BORROWED_PART),
+        }
     }
 }
 
@@ -116,6 +164,12 @@ struct Balance {
     reserved: AtomicU64,
     /// Of the last `Account::try_admit` that succeeded. Its lock makes the look and the reservation one step.
     admitted_at: Mutex<Duration>,
+}
+
+impl std::fmt::Debug for Account {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} bytes of {:?}", self.reserved(), self.0.class)
+    }
 }
 
 impl Account {
@@ -137,10 +191,15 @@ impl Account {
         self.0.pool.reserved(self.0.class)
     }
 
-    /// Whether it has to wait: it holds more than `least_bytes`, and its class more than it may.
+    /// Whether its class holds more than it may.
+    pub fn is_class_full(&self) -> bool {
+        self.class_reserved() > self.class_allowance()
+    }
+
+    /// Whether it has to wait: it holds more than `least_bytes`, and its class is full.
     #[inline]
     pub fn is_overdrawn(&self, least_bytes: u64) -> bool {
-        self.reserved() > least_bytes && self.class_reserved() > self.class_allowance()
+        self.reserved() > least_bytes && self.is_class_full()
     }
 
     /// Reserves whether there is room or not.
@@ -303,6 +362,16 @@ mod tests {
         assert_eq!(account.class_allowance(), 500, "the reservation has become resident");
         pool.note_free(3200, 0);
         assert_eq!(account.class_allowance(), 100);
+    }
+
+    #[test]
+    fn a_capped_class_does_not_borrow_and_costs_the_others_only_what_it_holds() {
+        let pool = Pool::for_test(3200, 1900);
+        let [index, replies] = [Class::LogIndex, Class::Replies].map(|it| pool.account(it));
+        assert_eq!((index.class_allowance(), replies.class_allowance()), (200, 500));
+        let _held = index.reserve(300);
+        assert!(index.is_class_full());
+        assert_eq!(replies.class_allowance(), 400);
     }
 
     #[test]

@@ -27,7 +27,7 @@ use holdfast_consensus::log::damaged;
 use holdfast_consensus::log::side_record::{SideRecord, boot_id};
 use holdfast_consensus::log::writer::{LogWriter, LogWriterConfig};
 use holdfast_consensus::transport::{Transport, TransportConfig};
-use holdfast_memory::pool::{Account, Admission, Class};
+use holdfast_memory::pool::{self, Account, Admission, Class};
 use holdfast_platform::door::internal_strangers_max;
 use holdfast_platform::memory;
 use holdfast_platform::mtls::{Mtls, Role, grpc};
@@ -206,12 +206,9 @@ impl Node {
         let (log, stored) = open_log(&data, mode, &consensus, &room, has_other_copies)?;
         data.claim_log(&instance)?;
         let memory_bytes = memory::limit().bytes;
-        holdfast_memory::pool::begin(memory_bytes);
+        pool::begin(memory_bytes);
         let shared = Arc::new(NodeShared {
             executing: Account::new(Class::Replies),
-            read_budget: holdfast_consensus::ReadBudget::new(
-                Class::Replication.guaranteed_bytes(memory_bytes),
-            ),
             cluster_id: config.cluster_id.0,
             secret,
             mtls,
@@ -628,8 +625,7 @@ impl Starter {
             mtls: node.mtls.clone(),
             founding,
             bulk_threads: node.consensus.all().len(),
-            // For new entries, and for those that are read from the disk.
-            queue_bytes_max: (2 * Class::Replication.guaranteed_bytes(node.memory_bytes))
+            queue_bytes_max: pool::peer_queue_bytes(node.memory_bytes)
                 .min(config.queue_bytes_max as u64) as usize,
             ..config
         };

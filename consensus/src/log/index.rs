@@ -3,8 +3,7 @@
 //!
 //! So while that index is large for its node, the replicas that have more than their share of it shorten their logs.
 
-use holdfast_memory::pool::Class;
-use std::sync::atomic::{AtomicU64, Ordering};
+use holdfast_memory::pool::{Account, Class, Reservation};
 use std::time::Duration;
 
 /// `ThinEntryIndex` of raft-engine.
@@ -14,13 +13,9 @@ const STEP_MIN: u64 = 1024;
 /// A checkpoint that was asked for may have failed.
 const ASK_EVERY: Duration = Duration::from_secs(30);
 
-/// Entries in all logs. The memory is the process's, so this is too.
-static OF_ALL: AtomicU64 = AtomicU64::new(0);
-
-/// Of one replica, counted until this is dropped.
-#[derive(Default)]
-pub struct EntryCount {
-    counted: u64,
+/// One replica's part of the index.
+pub struct IndexShare {
+    reservation: Reservation,
     /// When a new checkpoint was asked for, and which one there was then.
     asked: Option<(Duration, u64)>,
 }
@@ -43,11 +38,38 @@ pub struct Remedy {
     pub needs_checkpoint: bool,
 }
 
-impl EntryCount {
-    /// Returns those of all replicas.
-    pub fn count(&mut self, entries: u64) -> u64 {
-        let more = entries.wrapping_sub(std::mem::replace(&mut self.counted, entries));
-        OF_ALL.fetch_add(more, Ordering::Relaxed).wrapping_add(more)
+impl Default for IndexShare {
+    fn default() -> Self {
+        Self::new(&Account::new(Class::LogIndex))
+    }
+}
+
+impl IndexShare {
+    fn new(account: &Account) -> Self {
+        Self { reservation: account.reserve(0), asked: None }
+    }
+
+    /// Its log has so many entries. Returns whether the index of all logs is too large.
+    pub fn count(&mut self, entries: u64) -> bool {
+        self.reservation.resize(entries * ENTRY_BYTES);
+        self.reservation.account().is_class_full()
+    }
+
+    /// For an index that is too large, on a node with so many replicas.
+    pub fn remedy(&self, log: Extent, replicas: u64) -> Remedy {
+        let account = self.reservation.account();
+        let share = account.class_allowance() / replicas.max(1) / ENTRY_BYTES;
+        // Each remedy costs a sync, so it has to be worth a part of that.
+        let step = (share / 4).max(STEP_MIN);
+        if log.applied.saturating_sub(log.truncated) <= 4 * step {
+            return Remedy::default();
+        }
+        let to = log.checkpoint.min(log.applied - 2 * step);
+        let drop_to = Some(to).filter(|to| *to >= log.truncated + step);
+        // Not while others hold the log that the last one covers: a follower may be pulling that one.
+        let needs_checkpoint = drop_to.is_none() && log.applied >= log.checkpoint + 3 * step;
+        let is_urgent = account.class_reserved() / 2 > account.class_allowance();
+        Remedy { drop_to, is_urgent, needs_checkpoint }
     }
 
     /// Whether to ask for the one after `checkpoint` now.
@@ -60,51 +82,25 @@ impl EntryCount {
     }
 }
 
-impl Drop for EntryCount {
-    fn drop(&mut self) {
-        self.count(0);
-    }
-}
-
-/// Whether so many entries are too many for a node.
-pub fn are_many(of_all: u64, memory_bytes: u64) -> bool {
-    of_all * ENTRY_BYTES > Class::Replication.guaranteed_bytes(memory_bytes)
-}
-
-impl Extent {
-    /// While entries [`are_many`].
-    pub fn remedy(self, of_all: u64, memory_bytes: u64, replicas: u64) -> Remedy {
-        let share =
-            Class::Replication.guaranteed_bytes(memory_bytes) / replicas.max(1) / ENTRY_BYTES;
-        // Each remedy costs a sync, so it has to be worth a part of that.
-        let step = (share / 4).max(STEP_MIN);
-        if self.applied.saturating_sub(self.truncated) <= 4 * step {
-            return Remedy::default();
-        }
-        let to = self.checkpoint.min(self.applied - 2 * step);
-        let drop_to = Some(to).filter(|to| *to >= self.truncated + step);
-        // Not while others hold the log that the last one covers: a follower may be pulling that one.
-        let needs_checkpoint = drop_to.is_none() && self.applied >= self.checkpoint + 3 * step;
-        Remedy { drop_to, is_urgent: are_many(of_all / 2, memory_bytes), needs_checkpoint }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use holdfast_memory::pool::Pool;
 
     const MEMORY: u64 = 512 << 20;
 
     /// The most bytes of the index, and the checkpoints taken, when each of so many logs of 32 gets ten million entries.
     fn run(busy: usize, is_needed: bool) -> (u64, u32) {
         let mut logs = vec![Extent { truncated: 0, checkpoint: 0, applied: 0 }; busy];
+        let account = Pool::for_test(MEMORY, 0).account(Class::LogIndex);
+        let mut shares: Vec<_> = logs.iter().map(|_| IndexShare::new(&account)).collect();
         let (mut most, mut checkpoints) = (0, 0);
         for at in (0..busy).cycle().take(10_000 * busy) {
             logs[at].applied += 1000;
-            let of_all = logs.iter().map(|log| log.applied - log.truncated).sum();
-            most = most.max(of_all * ENTRY_BYTES);
-            if are_many(of_all, MEMORY) {
-                let (remedy, log) = (logs[at].remedy(of_all, MEMORY, 32), &mut logs[at]);
+            let is_too_large = shares[at].count(logs[at].applied - logs[at].truncated);
+            most = most.max(account.reserved());
+            if is_too_large {
+                let (remedy, log) = (shares[at].remedy(logs[at], 32), &mut logs[at]);
                 log.truncated = remedy
                     .drop_to
                     .filter(|_| remedy.is_urgent || !is_needed)
@@ -112,6 +108,7 @@ mod tests {
                 if remedy.needs_checkpoint {
                     (log.checkpoint, checkpoints) = (log.applied, checkpoints + 1);
                 }
+                shares[at].count(log.applied - log.truncated);
             }
         }
         (most, checkpoints)
@@ -134,7 +131,7 @@ mod tests {
 
     #[test]
     fn a_checkpoint_is_asked_for_once() {
-        let mut count = EntryCount::default();
+        let mut count = IndexShare::default();
         let asks =
             [(0, 5), (1, 5), (2, 9), (40, 9)].map(|(s, at)| count.asks(Duration::from_secs(s), at));
         assert_eq!(asks, [true, false, true, true]);

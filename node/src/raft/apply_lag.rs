@@ -73,8 +73,7 @@ impl ApplyLag {
     }
 
     fn is_node_full(&self) -> bool {
-        let account = self.reservation.account();
-        account.class_reserved() > account.class_allowance()
+        self.reservation.account().is_class_full()
     }
 
     /// Whether a primary is to wait for its executor: it could keep the node full for as long as clients write.

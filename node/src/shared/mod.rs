@@ -41,7 +41,6 @@ pub(crate) struct NodeShared {
     pub(crate) memory_bytes: u64,
     /// What its executors have reserved for the requests that they execute.
     pub(crate) executing: holdfast_memory::pool::Account,
-    pub(crate) read_budget: holdfast_consensus::ReadBudget,
     /// For the sentinels to remember; see [`crate::host::age`].
     pub(crate) folder_age: Mutex<Option<v1::FolderAge>>,
     /// Has [`crate::host::gossip`] ask the other nodes.

@@ -291,7 +291,6 @@ impl SimNode {
             // Small, so that it is cheap to have a script aborted.
             effects_bytes_max: 1 << 16,
             executing: Account::new(Class::Replies),
-            read_budget: Default::default(),
             mtls: Mtls::default(),
             cluster_id: start.cluster_id,
             secret: start.secret,

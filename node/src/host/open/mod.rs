@@ -375,7 +375,6 @@ pub(crate) fn open(
     let mut config = ReplicaConfig { cut_in: found.cut_in, put_back, ..replica_config(what, seed) };
     let queue_bytes = queue_bytes(node.memory_bytes, what.placed as u64);
     config.limit_queues(queue_bytes);
-    config.read_budget = node.read_budget.clone();
     tune(&mut config);
     let log_end = found.stored.as_ref().map_or(LogIndex(0), |stored| stored.last.0);
     let (stored, reader) = (found.stored, found.reader);

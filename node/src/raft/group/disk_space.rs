@@ -8,7 +8,7 @@ use crate::shared::records::{InternalRecord, without_commands};
 use bytes::Bytes;
 use holdfast_consensus::PeerProgress;
 use holdfast_consensus::kind::{HEARTBEAT, HEARTBEAT_RESPONSE};
-use holdfast_consensus::log::index::{self as log_index, Extent};
+use holdfast_consensus::log::index::Extent;
 use holdfast_platform::room::{Lack, Room};
 use holdfast_platform::sync::lock;
 use holdfast_proto::frame::{FRAME_LEN_MAX, Response};
@@ -317,18 +317,16 @@ impl Group {
         lock(&self.handle.shared.checkpoints.long_entries).take_if(|now| now.last == long.last);
     }
 
-    /// See [`log_index`].
+    /// See [`holdfast_consensus::log::index`].
     pub(super) fn drop_entries_beyond_index(&mut self, now: Duration, shell: &Shell) {
         let (first, last) = self.replica.stored_range();
-        let of_all = self.entry_count.count(last.0 - first.0);
-        let memory_bytes = shell.node.memory_bytes;
-        if !log_index::are_many(of_all, memory_bytes) {
+        if !self.index_share.count(last.0 - first.0) {
             return;
         }
         let (checkpoint, applied) =
             (self.replica.status().checkpoint_index, self.handle.shared.progress.applied_index().0);
         let extent = Extent { truncated: first.0, checkpoint, applied };
-        let remedy = extent.remedy(of_all, memory_bytes, shell.node.shards.all().len() as u64);
+        let remedy = self.index_share.remedy(extent, shell.node.shards.all().len() as u64);
         if let Some(to) = remedy.drop_to.map(LogIndex) {
             let needed = self.needed_after(now, first);
             if remedy.is_urgent && needed < to {
@@ -342,7 +340,7 @@ impl Group {
                 self.replica.drop_log(needed);
             }
         }
-        if remedy.needs_checkpoint && self.entry_count.asks(now, checkpoint) {
+        if remedy.needs_checkpoint && self.index_share.asks(now, checkpoint) {
             self.handle.executor.send(ToExecutor::Checkpoint(None));
         }
     }

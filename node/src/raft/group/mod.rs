@@ -23,7 +23,7 @@ use disk_space::Disks;
 use execution::Executing;
 use holdfast_consensus::deputy;
 use holdfast_consensus::kind::{HEARTBEAT, HEARTBEAT_RESPONSE, VOTE_RESPONSE};
-use holdfast_consensus::log::index::EntryCount;
+use holdfast_consensus::log::index::IndexShare;
 use holdfast_consensus::pacing::Pacing;
 use holdfast_consensus::{Committed, Outputs, Recovery, Replica, Role, RoleChange};
 use holdfast_link::{Replies, not_primary_payload};
@@ -121,7 +121,7 @@ pub(crate) struct Group {
     /// Orders that are done when something happens.
     awaited: Vec<(Awaited, OrderAsker)>,
     disks: Disks,
-    pub(super) entry_count: EntryCount,
+    pub(super) index_share: IndexShare,
     /// Members that are given up, whose votes this one has, and what they would say.
     absent: Vec<RaftId>,
     answers: Vec<v1::RaftMessage>,
@@ -165,7 +165,7 @@ impl Group {
             catch_up: CatchUp::new(clock::monotonic()),
             awaited: Vec::new(),
             disks: Disks::default(),
-            entry_count: EntryCount::default(),
+            index_share: IndexShare::default(),
             absent: Vec::new(),
             answers: Vec::new(),
         }

@@ -13,6 +13,7 @@ use holdfast_engine::{Effect, Engine, Outcomes, Watched};
 use holdfast_link::Subscribers;
 use holdfast_link::{Replies, SharedMessage, begin_answer, finish_answer};
 use holdfast_memory::growth_bytes_max;
+use holdfast_memory::pool::Class;
 use holdfast_platform::clock;
 use holdfast_proto::events::EventClasses;
 use holdfast_proto::frame::push::{
@@ -139,7 +140,7 @@ impl Notifier {
         shards: u64,
     ) {
         self.events = settings.notify_keyspace_events.effective();
-        self.tracking_limits = (settings.tracking_table_max_keys, self.node.memory_bytes / shards);
+        self.tracking_limits = (settings.tracking_table_max_keys, shards);
         self.watch(engine);
     }
 
@@ -437,7 +438,7 @@ impl Notifier {
         replies.refresh(&self.node.links);
         let origin =
             Origin { slots_epoch: engine.slots_epoch(), term: self.shared.role.term_led() };
-        let (from, bytes_max) = ((publisher, origin), growth_bytes_max() as usize / 2);
+        let (from, bytes_max) = ((publisher, origin), Class::Messages.allowance() as usize);
         let clients = send_to(replies, &receivers, (message, encoded), from, bytes_max);
         self.pile.dropped += u64::from(clients.is_none());
         clients.unwrap_or(0)

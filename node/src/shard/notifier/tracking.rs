@@ -7,6 +7,7 @@
 use holdfast_engine::{Effect, Engine};
 use holdfast_link::{Replies, Ticket};
 use holdfast_memory::growth_bytes_max;
+use holdfast_memory::pool::{Account, Class, Reservation};
 use holdfast_platform::names::{Aging, PREFIX_STEPS_MAX};
 use holdfast_proto::command;
 use holdfast_proto::frame::RecordHeader;
@@ -18,9 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Of the names and readers of tracked keys together; `tracking-table-max-keys` bounds only their number.
 const NAMES_BYTES_MAX: usize = 64 << 20;
 
-/// With what a key takes besides its name, those of all shards have no more than this part of a node's memory: `maxmemory` does not
-/// count them, and one node may lead all.
-const MEMORY_PART: u64 = 16;
+/// What a key takes besides its name.
 const KEY_BYTES: usize = 80;
 /// So much of one record is told however little memory is left: to have all forgotten takes nearly as much.
 const FEW_NAMES_BYTES: usize = 4096;
@@ -32,15 +31,35 @@ fn bytes_of(key: &[u8], readers: &Readers) -> usize {
     key.len() + if readers.spilled() { readers.capacity() * size_of::<WorkerId>() } else { 0 }
 }
 
-#[derive(Default)]
 pub(crate) struct Tracked {
     keys: Aging<Box<[u8]>, Readers>,
     bytes: usize,
     /// All that may be among the readers.
     workers: Vec<WorkerId>,
+    reservation: Reservation,
+}
+
+impl Default for Tracked {
+    fn default() -> Self {
+        Self::new(&Account::new(Class::Tracking))
+    }
 }
 
 impl Tracked {
+    fn new(account: &Account) -> Self {
+        Self {
+            keys: Aging::default(),
+            bytes: 0,
+            workers: Vec::new(),
+            reservation: account.reserve(0),
+        }
+    }
+
+    /// After keys have come or gone.
+    fn reserve(&mut self) {
+        self.reservation.resize((self.bytes + self.len() * KEY_BYTES) as u64);
+    }
+
     pub(in crate::shard) fn is_empty(&self) -> bool {
         self.keys.is_empty()
     }
@@ -77,18 +96,22 @@ impl Tracked {
             }
             !readers.is_empty()
         });
+        self.reserve();
     }
 
     fn remove(&mut self, key: &[u8]) -> Readers {
-        self.keys
-            .remove(key)
-            .inspect(|readers| self.bytes -= bytes_of(key, readers))
-            .unwrap_or_default()
+        let Some(readers) = self.keys.remove(key) else { return Readers::new() };
+        self.bytes -= bytes_of(key, &readers);
+        self.reserve();
+        readers
     }
 
-    /// Gives a key up if there are too many. `keys_max` 0: any number. `memory_bytes`: the node's, divided by the shards.
-    fn surplus(&mut self, keys_max: usize, memory_bytes: u64) -> Option<(Box<[u8]>, Readers)> {
-        let fits = (self.bytes + self.len() * KEY_BYTES) as u64 <= memory_bytes / MEMORY_PART;
+    /// Gives a key up if there are too many. `keys_max` 0: any number. Each of the `shards` has an equal
+    /// share of the pool's class, since one node may lead all.
+    fn surplus(&mut self, keys_max: usize, shards: u64) -> Option<(Box<[u8]>, Readers)> {
+        self.reserve();
+        let account = self.reservation.account();
+        let fits = account.reserved() <= account.class_allowance() / shards;
         if fits && self.bytes <= NAMES_BYTES_MAX && (keys_max == 0 || self.len() <= keys_max) {
             return None;
         }
@@ -165,9 +188,9 @@ impl super::Notifier {
         replies: &mut Replies,
         newest: Option<Ticket>,
     ) {
-        let (keys_max, memory_bytes) = self.tracking_limits;
+        let (keys_max, shards) = self.tracking_limits;
         let holding = replies.holding();
-        while let Some((key, readers)) = self.tracked.surplus(keys_max, memory_bytes) {
+        while let Some((key, readers)) = self.tracked.surplus(keys_max, shards) {
             // Behind the answers to the reads of that key.
             replies.hold(newest);
             readers.iter().for_each(|&worker| self.invalidate(replies, worker, 0, &[&key]));
@@ -248,24 +271,30 @@ impl super::Notifier {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use holdfast_memory::pool::Pool;
+
+    /// In a pool whose class has so many bytes.
+    fn tracked_within(bytes: u64) -> Tracked {
+        Tracked::new(&Pool::for_test(16 * bytes, 0).account(Class::Tracking))
+    }
 
     #[test]
     fn keys_are_bounded_in_number_and_in_bytes() {
-        let mut tracked = Tracked::default();
+        let mut tracked = tracked_within(1 << 30);
         for (byte, worker) in (0..10).chain(0..2).zip(1..) {
             tracked.add(&vec![byte; NAMES_BYTES_MAX / 8], WorkerId(worker));
         }
-        let given_up = [(0, u64::MAX), (3, u64::MAX), (3, 256 << 20)].map(|(keys_max, memory)| {
-            std::iter::from_fn(|| tracked.surplus(keys_max, memory)).count()
+        let given_up = [(0, 1), (3, 1), (3, 64)].map(|(keys_max, shards)| {
+            std::iter::from_fn(|| tracked.surplus(keys_max, shards)).count()
         });
         assert_eq!(given_up, [2, 5, 2]);
     }
 
     #[test]
     fn readers_count_too() {
-        let mut tracked = Tracked::default();
+        let mut tracked = tracked_within(500);
         (1..=64).for_each(|worker| tracked.add(b"key", WorkerId(worker)));
-        assert!(tracked.surplus(0, 500 * MEMORY_PART).is_some());
+        assert!(tracked.surplus(0, 1).is_some());
         assert_eq!(tracked.bytes, 0);
     }
 
