@@ -2,7 +2,7 @@
 
 use crate::shared::replica::ShardShared;
 use bytes::{BufMut, Bytes, BytesMut};
-use holdfast_engine::{AuditPosition, DueFields, Engine, EngineLimits, visit_loaded_code};
+use holdfast_engine::{AuditPosition, DueFields, Engine, EngineLimits};
 use holdfast_link::Replies;
 use holdfast_memory::pool::Reservation;
 use holdfast_platform::clock;
@@ -15,7 +15,6 @@ use holdfast_proto::resp::encode;
 use holdfast_proto::slot::Slot;
 use holdfast_proto::v1;
 use prost::Message;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 /// A chunk is closed when it has this much: the bound of a log entry (which a single larger
@@ -209,10 +208,7 @@ pub(crate) fn add_record(
     let flags_at = writes.len() + RECORD_FLAGS_AT;
     match refused(shared, record)? {
         Some(refused) => refused.encode(writes),
-        None => match loads_too_much(shared, record)? {
-            Some(header) => put_refusal(&header, TOO_MUCH_CODE, writes),
-            None => writes.extend_from_slice(record),
-        },
+        None => writes.extend_from_slice(record),
     }
     if shared.limits.is_out_of_memory() {
         writes[flags_at] |= flags::OUT_OF_MEMORY;
@@ -221,23 +217,6 @@ pub(crate) fn add_record(
         writes[flags_at] |= flags::NO_REPLICAS;
     }
     Ok(())
-}
-
-const TOO_MUCH_CODE: &str = "OOM scripts and functions may take a quarter of 'maxmemory'. SCRIPT FLUSH, FUNCTION DELETE or a higher 'maxmemory' makes room.";
-
-/// The header of a record that loads more scripts or libraries than there is room for.
-fn loads_too_much(shared: &ShardShared, record: &[u8]) -> Result<Option<RecordHeader>, FrameError> {
-    /// What is shorter than this part of the room is not looked at, and counts when it is applied.
-    const UNSEEN_PART: usize = 4096;
-    if record.len() <= shared.limits.code_room.load(Ordering::Relaxed) / UNSEEN_PART {
-        return Ok(None);
-    }
-    let header = RecordHeader::decode(record)?;
-    let mut fits = true;
-    visit_loaded_code(header.op, &record[RECORD_HEADER_LEN..], |code, bytes| {
-        fits = fits && shared.limits.admit_code(code, bytes);
-    });
-    Ok((!fits).then_some(header))
 }
 
 /// Appends the record that is answered with this error, in the place of another one.
@@ -302,7 +281,6 @@ pub(crate) fn answer_chunk(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use holdfast_proto::frame::split_record;
 
     #[test]
     fn a_long_name_is_given_its_time_before_it_is_proposed_again() {
@@ -311,22 +289,5 @@ mod tests {
         let before = clock::instant();
         assert!(under_way_from(&[record]) >= before + 10 * PROPOSAL_TIMEOUT);
         assert!(under_way_from(&[InternalRecord::tick()]) <= clock::instant());
-    }
-
-    #[test]
-    fn code_that_is_under_way_takes_its_room_once() {
-        let shared = ShardShared::for_test();
-        shared.limits.code_room.store(2500, Ordering::Relaxed);
-        let is_refused = |command: [&[u8]; 3]| {
-            let (mut body, mut writes) = (Vec::new(), BytesMut::new());
-            encode::command(&mut body, command.into_iter());
-            let record = InternalRecord::new(RecordOp::Command, 0, Slot::default(), 0, &body);
-            add_record(&shared, &record.0, &mut writes).unwrap();
-            split_record(&mut writes.freeze()).unwrap().1 == TOO_MUCH_CODE
-        };
-        let long = [b' '; 1000];
-        let loads = b"aabaca".map(|byte| is_refused([b"SCRIPT", b"LOAD", &[byte; 1000]]));
-        assert_eq!(loads, [false, false, false, false, true, false]);
-        assert!(!is_refused([b"SET", b"k", &long]));
     }
 }

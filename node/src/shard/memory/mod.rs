@@ -13,14 +13,15 @@ use crate::shared::replica::Execution;
 use holdfast_consensus::Committed;
 use holdfast_engine::{
     Coming, Engine, EvictPolicy, EvictionConfig, NO_GROWTH, Records, ReplyBounds, Victim,
+    visit_loaded_code,
 };
 use holdfast_memory::RequestAdmission;
 use holdfast_memory::pool::{Account, queue_bytes};
 use holdfast_memory::{Waste, growth_bytes_max, nearness};
-use holdfast_platform::sync::lock;
-use holdfast_proto::frame::BATCH_HEADER_LEN;
+use holdfast_proto::frame::{BATCH_HEADER_LEN, RecordOp};
 use holdfast_proto::ids::LogIndex;
 use holdfast_proto::parameters::ClusterSettings;
+use holdfast_proto::sha1;
 use std::cell::Cell;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -51,8 +52,9 @@ const GROWTH_MIN_EVICTING: usize = 32 << 20;
 /// bytes, if that is more.
 const CODE_PART: usize = 4;
 const CODE_MIN: usize = 1 << 20;
-/// So many of them may be loaded again when there is no room.
-const KNOWN_CODE_MAX: usize = 1024;
+/// A request that is shorter than this part of the room for code is not searched for any.
+const UNSEEN_CODE_PART: usize = 4096;
+const TOO_MUCH_CODE: &str = "OOM scripts and functions may take a quarter of 'maxmemory'. SCRIPT FLUSH, FUNCTION DELETE or a higher 'maxmemory' makes room.";
 
 /// What keeps a replica within its share of the node's memory.
 pub(super) struct Memory {
@@ -101,7 +103,7 @@ pub(super) struct MemoryLimit {
     eviction: EvictionConfig,
     /// Since when a proposal is under way.
     proposed: Option<Instant>,
-    /// Bytes of code that may be loaded, by what is applied.
+    /// Bytes of code that may be loaded, as of the last batch.
     code_room: Cell<usize>,
     /// Since this limit holds. It is not for writes to suffer if it was lowered.
     least_excess: Cell<Option<usize>>,
@@ -138,6 +140,38 @@ impl MemoryLimit {
     /// For scripts of SCRIPT LOAD and libraries.
     fn code_max(&self) -> usize {
         self.max.map_or(usize::MAX, |max| (max / CODE_PART).max(CODE_MIN))
+    }
+
+    fn note_code(&self, engine: &Engine) {
+        let loaded = if self.max.is_some() { engine.loaded_code_memory() } else { 0 };
+        self.code_room.set(self.code_max().saturating_sub(loaded));
+    }
+
+    /// The error for a request that loads more scripts or libraries than there is room for.
+    #[inline]
+    pub(super) fn refuse_code(
+        &self,
+        engine: &Engine,
+        op: RecordOp,
+        body: &[u8],
+    ) -> Option<&'static str> {
+        if body.len() <= self.code_room.get() / UNSEEN_CODE_PART {
+            return None;
+        }
+        let mut needed = 0;
+        visit_loaded_code(op, body, |_, bytes| needed += bytes);
+        if needed == 0 {
+            return None;
+        }
+        self.note_code(engine);
+        if needed > self.code_room.get() {
+            // What is there already takes no more: all processes of an application load their code when they start.
+            visit_loaded_code(op, body, |code, bytes| {
+                let name = sha1::digest(code);
+                needed -= if engine.code_names().any(|known| known == name) { bytes } else { 0 };
+            });
+        }
+        (needed > self.code_room.get()).then_some(TOO_MUCH_CODE)
     }
 
     /// Bytes too many, of `used` ones with [`holdfast_engine::Engine::clients_memory`] among them.
@@ -217,7 +251,7 @@ impl Executor {
         }
         self.engine.set_eviction(self.memory.limit.eviction);
         self.bound_buffers();
-        self.limit_code();
+        self.memory.limit.note_code(&self.engine);
     }
 
     /// The engine is another one.
@@ -263,32 +297,12 @@ impl Executor {
         self.shared.limits.grow_to.store(grow_to, Ordering::Relaxed);
     }
 
-    /// Says how much code may be loaded. Links take off what they let pass.
-    fn limit_code(&self) {
-        let loaded =
-            if self.memory.limit.max.is_some() { self.engine.loaded_code_memory() } else { 0 };
-        let room = self.memory.limit.code_max().saturating_sub(loaded);
-        let before = self.memory.limit.code_room.replace(room);
-        if room > before {
-            self.renew_code_room();
-        } else if room < before {
-            self.shared.limits.code_room.fetch_min(room, Ordering::Relaxed);
-        }
-    }
-
-    /// Now and then: what links have let pass may have failed, or been there already.
-    pub(super) fn renew_code_room(&self) {
-        let known = self.engine.code_names().take(KNOWN_CODE_MAX).collect();
-        *lock(&self.shared.limits.known_code) = known;
-        self.shared.limits.code_room.store(self.memory.limit.code_room.get(), Ordering::Relaxed);
-    }
-
     /// Says what may be proposed from now on; returns the bytes that eviction has to free.
     pub(super) fn note_memory(&self) -> usize {
         // Code may have turned out larger than it looked, or the limit was lowered. No more is loaded then; keys do not pay for it.
         let beyond = self.engine.loaded_code_memory().saturating_sub(self.memory.limit.code_max());
         let used = self.engine.memory_used() - beyond;
-        self.limit_code();
+        self.memory.limit.note_code(&self.engine);
         let of_clients = self.engine.clients_memory();
         let excess = self.memory.limit.excess(used, of_clients);
         self.limit_growth(used, excess, of_clients);

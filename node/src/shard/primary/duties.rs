@@ -109,7 +109,6 @@ impl Executor {
         self.give_up_old_reads();
         self.notifier.forget_absent_readers(&mut self.engine, &self.replies);
         self.count_replicas();
-        self.renew_code_room();
         self.bound_buffers();
         self.engine.shed_replies();
         self.notifier.end_period();

@@ -245,6 +245,11 @@ impl Executor {
             return true;
         }
         self.shared.marker.set_executing(Some(quarantine::id_of(header)));
+        if let Some(error) = self.memory.limit.refuse_code(&self.engine, header.op, body) {
+            let header = RecordHeader { flags: header.flags | flags::REFUSED, ..*header };
+            self.engine.execute(execution, &header, error.as_bytes(), &mut self.outcomes);
+            return false;
+        }
         let mut execute = || {
             super::strike(&self.engine, header, body);
             transient::count(|| self.engine.execute(execution, header, body, &mut self.outcomes));

@@ -86,7 +86,7 @@ impl ShardShared {
             progress: Default::default(),
             execution: Default::default(),
             data: data::Data::new(),
-            limits: limits::Limits::new(),
+            limits: Default::default(),
             peers: peers::Peers::new(),
             checkpoints: Default::default(),
             archive: Default::default(),
