@@ -11,7 +11,7 @@
 //! | --- | --- |
 //! | `engine`, `config` | The state, what the node asks about it, and what it is made with |
 //! | `execute` | The primary's side: admission, commands, transactions, waiters, reads |
-//! | `effects`, `level` | The log's format, and how it may change |
+//! | `effects`, `internal_record`, `level` | The log's format, and how it may change |
 //! | `apply` | The follower's side; repair, audits, and [`replay`] outside of a replica |
 //! | `session` | Lanes, blocked commands, replies and notifications |
 //! | `commands` | One module for each family of commands, and the table that dispatches to them |
@@ -30,6 +30,7 @@ mod config;
 mod effects;
 mod engine;
 mod execute;
+mod internal_record;
 mod level;
 mod memory;
 mod migration;
@@ -53,6 +54,7 @@ pub use execute::{
     Allowance, Execution, ReadOutcome, may_run_script, reads_by_script, visit_loaded_code,
 };
 pub use holdfast_proto::parameters::EvictPolicy;
+pub use internal_record::InternalRecord;
 pub use level::{EXECUTE_FIRST, LEVEL, LEVEL_MIN, UnsupportedLevel};
 pub use memory::growth::NO_GROWTH;
 pub use migration::{Gate, MoveError};
