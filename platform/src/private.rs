@@ -43,6 +43,14 @@ pub fn restrict(path: &Path) {
     }
 }
 
+/// Writes a file that only this user can read. It is not synced.
+pub fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    use std::os::unix::fs::OpenOptionsExt as _;
+    let mut options = std::fs::OpenOptions::new();
+    let mut file = options.write(true).create(true).truncate(true).mode(0o600).open(path)?;
+    io::Write::write_all(&mut file, bytes)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

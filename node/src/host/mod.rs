@@ -34,7 +34,7 @@ use holdfast_memory::pool::Admission;
 use holdfast_platform::beats::Alarm;
 use holdfast_platform::sync::Turns;
 use holdfast_platform::sync::lock;
-use holdfast_platform::{clock, random};
+use holdfast_platform::{clock, private, random};
 use holdfast_proto::ids::{LogIndex, NodeId, RaftId, ShardId, Term};
 use holdfast_proto::parameters::ClusterSettings;
 use holdfast_proto::placement;
@@ -43,8 +43,6 @@ use holdfast_proto::topology::Rank;
 use holdfast_proto::v1;
 use holdfast_proto::v1::order_request::Order;
 use std::collections::BTreeMap;
-use std::io::Write as _;
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -355,7 +353,7 @@ impl Host {
         let (shard, raft_id) = (handle.shared.shard, handle.shared.raft_id);
         let status = parts.replica.status();
         self.old_checkpoints.forget(shard);
-        let recorded = LogIndex(handle.shared.checkpoints.recorded_index.load(Ordering::Relaxed));
+        let recorded = handle.shared.checkpoints.recorded();
         // Beside a log that was put back or recovered, a newer checkpoint may be the best that is left.
         if !status.put_back && recorded > parts.replica.config().refounded_at {
             let (folder, room) = (self.disk.folder(shard), &self.node.room);
@@ -550,10 +548,7 @@ fn keep_record(folder: &Path, position: Position, record: &[u8]) -> String {
             return Ok(None);
         }
         let path = folder.join(format!("{RECORD_FILE}{}-{}", position.index.0, position.record));
-        let mut options = std::fs::OpenOptions::new();
-        // Users' data: for this user's eyes.
-        let mut file = options.write(true).create(true).truncate(true).mode(0o600).open(&path)?;
-        file.write_all(&record[..record.len().min(RECORD_BYTES_MAX)]).map(|()| Some(path))
+        private::write(&path, &record[..record.len().min(RECORD_BYTES_MAX)]).map(|()| Some(path))
     };
     match kept() {
         Ok(Some(path)) if record.len() > RECORD_BYTES_MAX => {
@@ -561,16 +556,13 @@ fn keep_record(folder: &Path, position: Position, record: &[u8]) -> String {
         }
         Ok(Some(path)) => format!("it is kept in {}", path.display()),
         Ok(None) => format!("{RECORD_FILES_MAX} others are kept already"),
-        Err(error) => {
-            let error: std::io::Error = error;
-            format!("it could not be kept: {error}")
-        }
+        Err(error) => format!("it could not be kept: {error}"),
     }
 }
 
 /// Asks for another checkpoint, and says so, if somebody has deleted or emptied the recorded one: the next start would lack all that is in it.
 fn miss_checkpoint(handle: &ShardHandle, folder: &Path, log_folder: &Path) -> bool {
-    let recorded = LogIndex(handle.shared.checkpoints.recorded_index.load(Ordering::Relaxed));
+    let recorded = handle.shared.checkpoints.recorded();
     let is_missed = recorded > StoredState::GENESIS
         && checkpoint_files::is_missing(folder, recorded)
         // Who removes the node's whole folder means it.

@@ -38,7 +38,7 @@ impl OldCheckpoints {
         if replica.progress.loads.load(Ordering::Relaxed) {
             return Ok(());
         }
-        let recorded = LogIndex(replica.checkpoints.recorded_index.load(Ordering::Relaxed));
+        let recorded = replica.checkpoints.recorded();
         let data_bytes = replica.data.used_bytes();
         let keeps_spare = room.can_spare(room.at_most(data_bytes + LOG_BYTES, DISK_PART));
         let is_done = |(before, has_spare): &(LogIndex, bool)| {

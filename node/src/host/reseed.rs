@@ -27,7 +27,7 @@ pub(crate) async fn save_source(topology: &v1::Topology, handle: &ShardHandle) {
     let taken = handle.take_checkpoint();
     let recorded = async {
         let index = taken.await.ok()?;
-        while shared.checkpoints.recorded_index.load(Ordering::Relaxed) < index.0 {
+        while shared.checkpoints.recorded() < index {
             tokio::time::sleep(RECORDED_POLL).await;
         }
         Some(())

@@ -1,38 +1,30 @@
-//! The services that sentinels and other nodes call: orders, and checkpoints to fetch.
+//! The port on which sentinels and other nodes call, and the requests of the sentinels.
 
 use super::backup::{self, BackedUp};
 use crate::server::move_orders;
 use crate::shared::NodeShared;
 use crate::shared::messages::{HostEvent, ShardHandle, ToConsensus};
-use crate::storage::checkpoint_files::{self, CheckpointFile};
 use crate::storage::data_dir::DataDir;
 use holdfast_backup::agent::{Backups, StoreService};
 use holdfast_platform::config_file::{same_secret, to_hex};
 use holdfast_platform::mtls::{Role, grpc};
-use holdfast_proto::ids::{LogIndex, ShardId};
+use holdfast_proto::ids::ShardId;
 use holdfast_proto::v1;
 use holdfast_proto::v1::backup_store_server::BackupStoreServer;
-use holdfast_proto::v1::checkpoint_source_server::{CheckpointSource, CheckpointSourceServer};
+use holdfast_proto::v1::checkpoint_source_server::CheckpointSourceServer;
 use holdfast_proto::v1::node_control_server::{NodeControl, NodeControlServer};
-use rustix::io::Errno;
-use std::io::Read;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::sync::mpsc::UnboundedSender;
-use tokio::sync::{mpsc, oneshot};
-use tokio_stream::wrappers::ReceiverStream;
+use tokio::sync::oneshot;
 use tonic::body::Body;
 use tonic::codegen::{BoxFuture, Service, http};
 use tonic::{Request, Response, Status};
 
-/// Bytes per message of a checkpoint transfer.
-const CHUNK_BYTES: usize = 256 * 1024;
 /// The longest request has a cluster's configuration: 8 MiB of users and settings, 4 MiB of groups, 1 MiB of credentials.
 pub(crate) const REQUEST_BYTES_MAX: usize = 16 << 20;
-/// Chunks read ahead of the receiver.
-const CHUNKS_AHEAD: usize = 2;
 /// Only a membership change may take longer; it may still happen then.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(30);
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(600);
@@ -59,7 +51,7 @@ pub(crate) struct Handlers {
 }
 
 impl Handlers {
-    fn check(&self, secret: &[u8]) -> Result<(), Status> {
+    pub(super) fn check(&self, secret: &[u8]) -> Result<(), Status> {
         if same_secret(secret, &self.node.secret) {
             return Ok(());
         }
@@ -228,53 +220,6 @@ impl NodeControl for Handlers {
     }
 }
 
-#[tonic::async_trait]
-impl CheckpointSource for Handlers {
-    type PullStream = ReceiverStream<Result<v1::PullChunk, Status>>;
-
-    /// Streams the newest checkpoint at or after the index asked for.
-    async fn pull(
-        &self,
-        request: Request<v1::PullRequest>,
-    ) -> Result<Response<Self::PullStream>, Status> {
-        let request = request.into_inner();
-        self.check(&request.secret)?;
-        let folder = self.data.shard_dir(request.shard);
-        let index = LogIndex(request.index);
-        let metas = checkpoint_files::list(&folder).map_err(|e| Status::internal(e.to_string()))?;
-        let meta = metas.into_iter().find(|meta| meta.index == index);
-        let handle = self.node.shards.get(ShardId(request.shard));
-        let Some(meta) = meta else {
-            // Unless a newer one has taken its place, it would be offered again and again.
-            if let Some(handle) = handle
-                && handle.shared.checkpoints.recorded_index.load(Ordering::Relaxed) == index.0
-            {
-                handle.report_damaged(index);
-            }
-            return Err(Status::not_found(format!("no checkpoint at {index}")));
-        };
-
-        let file =
-            std::fs::File::open(checkpoint_files::rdb_path(&folder, index)).map_err(|error| {
-                // Others pass, such as a want of descriptors.
-                let lasts = matches!(Errno::from_io_error(&error), Some(Errno::IO | Errno::ACCESS));
-                if let Some(handle) = handle.as_ref().filter(|_| lasts) {
-                    handle.report_damaged(index);
-                }
-                Status::internal(error.to_string())
-            })?;
-        let (sender, receiver) = mpsc::channel(CHUNKS_AHEAD);
-        tokio::task::spawn_blocking(move || {
-            if send_chunks(file, meta, &sender).is_err()
-                && let Some(handle) = handle
-            {
-                handle.report_damaged(index);
-            }
-        });
-        Ok(Response::new(ReceiverStream::new(receiver)))
-    }
-}
-
 /// All services on one port: tonic's router would bring a web framework along.
 #[derive(Clone)]
 pub(crate) struct Services {
@@ -363,45 +308,6 @@ impl Service<http::Request<Body>> for Services {
         } else {
             // This one also answers "unimplemented" to anything else.
             self.control.call(request)
-        }
-    }
-}
-
-/// The bytes on this disk are not those that were written, or cannot be read.
-struct Damaged;
-
-fn send_chunks(
-    mut file: std::fs::File,
-    meta: CheckpointFile,
-    chunks: &mpsc::Sender<Result<v1::PullChunk, Status>>,
-) -> Result<(), Damaged> {
-    let total_len = meta.len_bytes;
-    let (mut offset, mut crc) = (0, crc32fast::Hasher::new());
-    loop {
-        let mut data = Vec::with_capacity(CHUNK_BYTES);
-        let chunk = match (&mut file).take(CHUNK_BYTES as u64).read_to_end(&mut data) {
-            Ok(0) if crc.clone().finalize() == meta.crc32 => return Ok(()),
-            Ok(0) => {
-                // Whoever pulls must not take it for a whole one.
-                let _ = chunks.blocking_send(Err(Status::data_loss("the checkpoint is damaged")));
-                return Err(Damaged);
-            }
-            Ok(len) => {
-                crc.update(&data);
-                let crc32 = crc32fast::hash(&data);
-                let total_len = if offset == 0 { total_len } else { 0 };
-                let chunk = v1::PullChunk { offset, data: data.into(), total_len, crc32 };
-                offset += len as u64;
-                chunk
-            }
-            Err(error) => {
-                let _ = chunks.blocking_send(Err(Status::internal(error.to_string())));
-                return Err(Damaged);
-            }
-        };
-        // A receiver that went away pulls again when it wants.
-        if chunks.blocking_send(Ok(chunk)).is_err() {
-            return Ok(());
         }
     }
 }

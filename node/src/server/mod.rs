@@ -1,6 +1,7 @@
 //! What a node answers on its ports: proxies' links, sentinels' requests and heartbeats, and metrics.
 
 mod backup;
+mod checkpoint_source;
 pub(crate) mod control;
 pub(crate) mod heartbeat;
 pub(crate) mod link;

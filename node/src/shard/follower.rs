@@ -236,7 +236,7 @@ impl Executor {
         let (shard, raft_id) = (self.shared.shard, self.shared.raft_id);
         let reason = format!("log entry {index} cannot be applied: {why}");
         let told = hosting::Input::Unreadable { shard, raft_id, reason };
-        self.node.consensus.send(ToConsensus::Tell(HostEvent::Replica(told)));
+        self.node.tell_host(HostEvent::Replica(told));
     }
 
     /// Loads the checkpoint that took the place of the log. Nobody waits for this replica

@@ -17,7 +17,7 @@ mod running;
 mod statistics;
 
 use crate::shared::NodeShared;
-use crate::shared::messages::{HostEvent, ToConsensus, ToExecutor};
+use crate::shared::messages::{HostEvent, ToExecutor};
 use crate::shared::replica::ShardShared;
 use crate::storage::marker::Position;
 use checkpoint::CheckpointJob;
@@ -319,12 +319,7 @@ impl Executor {
     fn report_quarantined(&self, position: Position, header: &RecordHeader, body: &[u8]) {
         let (shard, text) = (self.shared.shard, quarantine::describe(header, body));
         let record = bytes::Bytes::copy_from_slice(body);
-        self.node.consensus.send(ToConsensus::Tell(HostEvent::Quarantined {
-            shard,
-            position,
-            text,
-            record,
-        }));
+        self.node.tell_host(HostEvent::Quarantined { shard, position, text, record });
     }
 
     /// What one of the shard's own records means beyond the engine. Returns the digest of an audit.

@@ -179,6 +179,6 @@ impl Executor {
         tracing::warn!(%shard, reason, "the replica reloads its checkpoint and log");
         self.stopped = true;
         let told = hosting::Input::BeginAgain { shard, raft_id, hand_over: true };
-        self.node.consensus.send(ToConsensus::Tell(HostEvent::Replica(told)));
+        self.node.tell_host(HostEvent::Replica(told));
     }
 }

@@ -9,7 +9,7 @@ pub(crate) mod replica;
 
 use crate::shared::cluster_clock::ClusterClock;
 use crate::shared::loops::Loops;
-use crate::shared::messages::ShardHandle;
+use crate::shared::messages::{HostEvent, ShardHandle, ToConsensus};
 use crate::storage::checkpoint_disk::CheckpointDisk;
 use holdfast_consensus::log::writer::LogWriterHandle;
 use holdfast_engine::EngineLimits;
@@ -62,6 +62,18 @@ pub(crate) struct NodeShared {
     pub(crate) limits: Mutex<Option<EngineLimits>>,
     pub(crate) room: Arc<Room>,
     pub(crate) stop: Stop,
+}
+
+impl NodeShared {
+    /// By way of a consensus loop, so from any thread.
+    pub(crate) fn tell_host(&self, event: HostEvent) {
+        self.consensus.send(ToConsensus::Tell(event));
+    }
+
+    /// Adds to the cluster's event history.
+    pub(crate) fn report(&self, shard: ShardId, kind: &'static str, text: String) {
+        self.tell_host(HostEvent::Report { shard, kind, text });
+    }
 }
 
 /// The replicas that this process hosts; other threads keep a copy and look at the version.

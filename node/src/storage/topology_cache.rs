@@ -1,7 +1,7 @@
 //! The last topology heard, on disk: with it a node starts while no sentinel answers.
 //!
 //! It may be old, and that is safe: a replica that was replaced meanwhile has an id that nobody
-//! listens to any more, and newer settings come from other nodes (`hearsay.rs`), and all else with the first sentinel.
+//! listens to any more, and newer settings come from other nodes (`host/gossip.rs`), and all else with the first sentinel.
 //! It must not be wrong: one that seems
 //! newer than it is would have replicas removed. So a checksum follows.
 
@@ -16,11 +16,12 @@ pub(crate) const FILE: &str = "topology";
 /// The key of field 2047 with 32 bits.
 const CHECKSUM_KEY: [u8; 2] = [0xfd, 0x7f];
 
-/// What the checksum is right for.
-fn checked(bytes: &[u8]) -> Option<&[u8]> {
+/// `None` unless the checksum is right.
+fn decode(bytes: &[u8]) -> Option<v1::Topology> {
     let (rest, sum) = bytes.split_last_chunk()?;
-    rest.strip_suffix(&CHECKSUM_KEY)
-        .filter(|content| crc32fast::hash(content).to_le_bytes() == *sum)
+    let content =
+        rest.strip_suffix(&CHECKSUM_KEY).filter(|it| crc32fast::hash(it).to_le_bytes() == *sum)?;
+    v1::Topology::decode(content).ok()
 }
 
 /// `None`: nothing usable is there.
@@ -33,8 +34,7 @@ pub(crate) fn load(path: &Path, cluster_id: &[u8]) -> Option<v1::Topology> {
             return None;
         }
     };
-    let topology = checked(&bytes).and_then(|content| v1::Topology::decode(content).ok());
-    let usable = topology.filter(|t| t.version > 0 && t.cluster_id == cluster_id);
+    let usable = decode(&bytes).filter(|t| t.version > 0 && t.cluster_id == cluster_id);
     if usable.is_none() {
         tracing::warn!(path = %path.display(), "the last topology is damaged");
     }
@@ -44,8 +44,7 @@ pub(crate) fn load(path: &Path, cluster_id: &[u8]) -> Option<v1::Topology> {
 /// Whether the node with this data directory last belonged to a cluster that needs the bridge. It only reads.
 pub fn needs_bridge(data_dir: &Path) -> bool {
     let bytes = std::fs::read(data_dir.join(FILE)).unwrap_or_default();
-    let topology = checked(&bytes).and_then(|content| v1::Topology::decode(content).ok());
-    topology.is_some_and(|topology| holdfast_proto::level::needs_bridge(topology.level))
+    decode(&bytes).is_some_and(|topology| holdfast_proto::level::needs_bridge(topology.level))
 }
 
 /// Keeps what a node needs of it, so not the clients' passwords.

@@ -5,8 +5,7 @@
 
 use holdfast_engine::{LoadError, TrialLoad};
 use std::cell::Cell;
-use std::io::{self, Read, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::io::{self, Read};
 use std::path::Path;
 
 /// In a replica's folder: the name of the key that was last found not to load.
@@ -48,9 +47,7 @@ impl Unloadable {
     pub(crate) fn explain(&self, folder: &Path) -> String {
         let Some((db, name)) = &self.key else { return self.why.clone() };
         let path = folder.join(KEY_FILE);
-        let mut options = std::fs::OpenOptions::new();
-        let file = options.write(true).create(true).truncate(true).mode(0o600).open(&path);
-        let name = match file.and_then(|mut file| file.write_all(name)) {
+        let name = match holdfast_platform::private::write(&path, name) {
             Ok(()) => format!("its name is in {}", path.display()),
             Err(error) => format!("its name could not be kept: {error}"),
         };

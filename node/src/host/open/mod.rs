@@ -8,7 +8,7 @@ use crate::hosting::{OpenError, Opening};
 use crate::raft::{TICK, recovery_of};
 use crate::shard::{self, Executor};
 use crate::shared::NodeShared;
-use crate::shared::messages::{GroupParts, HostEvent, ShardHandle, ToConsensus};
+use crate::shared::messages::{GroupParts, ShardHandle};
 use crate::shared::replica::{LongEntries, ShardShared};
 use crate::storage::checkpoint_disk::load_checkpoint;
 use crate::storage::checkpoint_files::{self};
@@ -171,7 +171,7 @@ pub(crate) struct DataDisk {
 impl DataDisk {
     fn report(&self, shard: ShardId, kind: &'static str, text: String) {
         tracing::warn!(%shard, text);
-        self.node.consensus.send(ToConsensus::Tell(HostEvent::Report { shard, kind, text }));
+        self.node.report(shard, kind, text);
     }
 }
 

@@ -3,7 +3,6 @@
 use super::{DataDisk, ReplicaDisk, engine_config_of, former_terms, has_run};
 use crate::hosting::Opening;
 use crate::shared::NodeShared;
-use crate::shared::messages::{HostEvent, ToConsensus};
 use crate::storage::checkpoint_disk::load_checkpoint;
 use crate::storage::kept::{self, Kept};
 use crate::storage::loads::{Advice, Loads, RESTORING};
@@ -44,8 +43,7 @@ pub(super) fn restore_if_due(
         let text = format!(
             "nothing had replaced the only replica of shard {shard:#}: it goes on from what was kept, and nothing is lost that the replica had"
         );
-        let report = HostEvent::Report { shard, kind: "only-copy-back", text };
-        node.consensus.send(ToConsensus::Tell(report));
+        node.report(shard, "only-copy-back", text);
     }
     if let Some(why) = lacks {
         let pinned = match pinned {
@@ -56,11 +54,7 @@ pub(super) fn restore_if_due(
             "shard {shard:#} is restored, but {why}. `holdfast restore BACKUP --only '*'` adds the keys that an earlier backup has ({pinned}); \
              `holdfast doctor` tells if it lacks libraries of functions"
         );
-        node.consensus.send(ToConsensus::Tell(HostEvent::Report {
-            shard,
-            kind: "shard-lacks-keys",
-            text,
-        }));
+        node.report(shard, "shard-lacks-keys", text);
     }
     tracing::warn!(%shard, %index, from_kept, "the shard is restored");
     let mut state = StoredState::founding(raft_id, &[raft_id]);

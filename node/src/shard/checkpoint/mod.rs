@@ -7,7 +7,7 @@ mod peaks;
 
 use self::outlet::{Outlet, SLICE_BYTES, SLICES_QUEUED_MAX};
 use self::peaks::{Peaks, Share};
-use crate::shared::messages::{HostEvent, ToConsensus, ToExecutor};
+use crate::shared::messages::{ToConsensus, ToExecutor};
 use crate::shared::replica::ShardShared;
 use crate::storage::checkpoint_disk::{CheckpointEvent, Listener, Slice, Target};
 use crate::storage::checkpoint_files::CheckpointFile;
@@ -544,7 +544,7 @@ impl Executor {
         let target = Target {
             folder: self.checkpoint.folder.clone(),
             shard: self.shared.shard,
-            recorded: LogIndex(self.shared.checkpoints.recorded_index.load(Ordering::Relaxed)),
+            recorded: self.shared.checkpoints.recorded(),
             expected_len: self.checkpoint.expected_len(self.checkpoint.begun_bytes),
             earmark: Arc::clone(&self.checkpoint.earmark),
             contents: self.contents(),
@@ -602,8 +602,7 @@ impl Executor {
             let text = format!(
                 "the checkpoint of shard {shard:#} on node {node:#} would not load (a bug): {why}. The log is kept instead, and grows until that changes"
             );
-            let report = HostEvent::Report { shard, kind: "checkpoint-does-not-load", text };
-            self.node.consensus.send(ToConsensus::Tell(report));
+            self.node.report(shard, "checkpoint-does-not-load", text);
         }
         self.end_checkpoint(Err(format!("it would not load: {why}")));
     }

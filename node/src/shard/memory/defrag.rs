@@ -11,7 +11,7 @@
 //! is a follower then; one that cannot lets its clients wait.
 
 use crate::shard::Executor;
-use crate::shared::messages::{HostEvent, ToConsensus};
+use crate::shared::messages::ToConsensus;
 use crate::storage::checkpoint_disk::Scratch;
 use crate::storage::long_replay::footprint;
 use holdfast_engine::{CheckpointOutlet, CheckpointStep, Engine};
@@ -19,7 +19,6 @@ use holdfast_memory::packing::{CHANGED_BYTES_MIN, CHANGED_PART, Footprint, Packi
 use holdfast_memory::{self as memory, Waste};
 use holdfast_platform::clock;
 use holdfast_platform::sync::lock;
-use holdfast_proto::ids::LogIndex;
 use holdfast_proto::v1;
 use holdfast_proto::v1::order_request::Order;
 use std::io;
@@ -187,8 +186,7 @@ impl Executor {
                      shard {shard:#} by reloading it, in {:.1?}",
                     clock::since(begun)
                 );
-                let report = HostEvent::Report { shard, kind: "repacked", text };
-                self.node.consensus.send(ToConsensus::Tell(report));
+                self.node.report(shard, "repacked", text);
             }
             Err(error) => {
                 self.memory.defrag.failed = Some((clock::instant(), clock::since(begun)));
@@ -200,7 +198,7 @@ impl Executor {
     }
 
     fn write_scratch(&mut self) -> io::Result<Box<dyn Scratch>> {
-        let recorded = LogIndex(self.shared.checkpoints.recorded_index.load(Ordering::Relaxed));
+        let recorded = self.shared.checkpoints.recorded();
         let (folder, len) = (self.checkpoint.folder(), self.engine.memory_used() as u64);
         let scratch = self.node.checkpoints.scratch(folder, recorded, len)?;
         let mut outlet = ScratchOutlet(Arc::new(Mutex::new(Ok(scratch))));

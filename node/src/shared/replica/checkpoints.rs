@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 #[derive(Default)]
 pub(crate) struct Checkpoints {
     pub(crate) last_index: AtomicU64,
-    /// By the host: the last checkpoint that the log records.
+    /// By the consensus loop; see [`Self::recorded`].
     pub(crate) recorded_index: AtomicU64,
     /// By the executor: its state must not be saved just now.
     pub(crate) is_deferred: AtomicBool,
@@ -26,6 +26,11 @@ pub(crate) struct Checkpoints {
 }
 
 impl Checkpoints {
+    /// The last one that the log records.
+    pub(crate) fn recorded(&self) -> LogIndex {
+        LogIndex(self.recorded_index.load(Ordering::Relaxed))
+    }
+
     pub(super) fn describe(&self, status: &mut v1::ReplicaStatus) {
         status.checkpoint_index = self.last_index.load(Ordering::Relaxed);
         status.fails_checkpoints = self.is_failing.load(Ordering::Relaxed);
