@@ -3,17 +3,17 @@
 
 pub(crate) mod age;
 pub(crate) mod gossip;
-pub(crate) mod old_checkpoints;
+mod old_checkpoints;
 pub(crate) mod open;
-pub(crate) mod pull;
-pub(crate) mod replica_thread;
-pub(crate) mod reseed;
+mod pull;
+mod replica_thread;
+mod reseed;
 pub(crate) mod watchdog;
 
 use crate::config::sync_policy;
 use crate::host::old_checkpoints::OldCheckpoints;
 use crate::host::open::salvage;
-use crate::host::open::{Opened, ReplicaDisk};
+use crate::host::open::{DataDisk, Opened, ReplicaDisk};
 use crate::host::replica_thread::ReplicaThread;
 use crate::hosting::{self, Effect, Hosting, OpenError, Opening};
 use crate::shard::Executor;
@@ -80,36 +80,84 @@ const RECORD_BYTES_MAX: usize = 4 << 20;
 type Loaded = Result<(Opened, ReplicaThread), OpenError>;
 
 pub(crate) struct Host {
-    pub(crate) node: Arc<NodeShared>,
-    pub(crate) transport: TransportHandle,
-    pub(crate) data: Arc<DataDir>,
-    pub(crate) disk: Arc<dyn ReplicaDisk>,
-    pub(crate) hosting: Hosting,
-    pub(crate) topology: watch::Receiver<Arc<v1::Topology>>,
+    node: Arc<NodeShared>,
+    transport: TransportHandle,
+    data: Arc<DataDir>,
+    disk: Arc<dyn ReplicaDisk>,
+    hosting: Hosting,
+    topology: watch::Receiver<Arc<v1::Topology>>,
     /// The newest that other nodes have told of while the sentinels were away.
-    pub(crate) hearsay: watch::Receiver<v1::Topology>,
+    hearsay: watch::Receiver<v1::Topology>,
+    /// Its other end, until [`gossip`] has that.
+    news: Option<watch::Sender<v1::Topology>>,
     /// Of the one on disk.
-    pub(crate) kept_hearsay: Option<Rank>,
+    kept_hearsay: Option<Rank>,
     /// `None` in tests with a fixed topology.
-    pub(crate) sentinels: Option<SentinelClient>,
+    sentinels: Option<SentinelClient>,
     /// To itself, for what takes time.
-    pub(crate) events: mpsc::UnboundedSender<HostEvent>,
-    pub(crate) executors: BTreeMap<ShardId, JoinHandle<()>>,
+    events: mpsc::UnboundedSender<HostEvent>,
+    executors: BTreeMap<ShardId, JoinHandle<()>>,
     /// Replicas that are being read from the disk.
-    pub(crate) loading: JoinSet<(ShardId, Loaded)>,
-    pub(crate) restarts: Vec<(ShardId, RestartAsker)>,
+    loading: JoinSet<(ShardId, Loaded)>,
+    restarts: Vec<(ShardId, RestartAsker)>,
     /// The topology on disk, unless that has failed.
-    pub(crate) kept: watch::Sender<Arc<v1::Topology>>,
+    kept: watch::Sender<Arc<v1::Topology>>,
     /// As known last.
-    pub(crate) settings: ClusterSettings,
-    pub(crate) old_checkpoints: OldCheckpoints,
+    settings: ClusterSettings,
+    old_checkpoints: OldCheckpoints,
     /// For fetches of checkpoints.
-    pub(crate) pulls: Arc<Admission>,
+    pulls: Arc<Admission>,
 }
 
 impl Host {
+    /// `stored`: the replicas that the log has.
+    pub(crate) fn new(
+        disk: DataDisk,
+        stored: BTreeMap<ShardId, RaftId>,
+        transport: TransportHandle,
+        sentinels: Option<SentinelClient>,
+        events: mpsc::UnboundedSender<HostEvent>,
+    ) -> Self {
+        let (node, data) = (Arc::clone(&disk.node), Arc::clone(&disk.data));
+        let heard = topology_cache::load(&data.hearsay_file(), &node.cluster_id);
+        let kept_hearsay = heard.as_ref().map(v1::Topology::rank);
+        let (news, hearsay) = watch::channel(heard.unwrap_or_default());
+        Self {
+            hosting: Hosting::new(node.node, stored),
+            topology: disk.topology.clone(),
+            disk: Arc::new(disk),
+            node,
+            transport,
+            data,
+            hearsay,
+            news: Some(news),
+            kept_hearsay,
+            sentinels,
+            events,
+            executors: BTreeMap::new(),
+            loading: JoinSet::new(),
+            restarts: Vec::new(),
+            kept: watch::Sender::default(),
+            settings: ClusterSettings::default(),
+            old_checkpoints: OldCheckpoints::default(),
+            pulls: Arc::new(Admission::new(pull::BUFFER_BYTES, Admission::PATIENCE)),
+        }
+    }
+
+    pub(crate) fn hearsay(&self) -> watch::Receiver<v1::Topology> {
+        self.hearsay.clone()
+    }
+
+    /// The topology that is on the disk.
+    pub(crate) fn kept_topology(&self) -> watch::Receiver<Arc<v1::Topology>> {
+        self.kept.subscribe()
+    }
+
     /// Runs until the node stops and all replicas are closed.
     pub(crate) async fn run(mut self, mut events: mpsc::UnboundedReceiver<HostEvent>) {
+        if let Some(news) = self.news.take().filter(|_| self.sentinels.is_some()) {
+            tokio::spawn(gossip::run(Arc::clone(&self.node), self.topology.clone(), news));
+        }
         let stop = self.node.stop.clone();
         let (mut stopping, mut followed) = (false, true);
         let mut tidy = Alarm::new();

@@ -46,7 +46,7 @@ pub(crate) struct Handlers {
     pub(crate) topology: tokio::sync::watch::Receiver<Arc<v1::Topology>>,
     /// See [`crate::host::Host::hearsay`].
     pub(crate) hearsay: tokio::sync::watch::Receiver<v1::Topology>,
-    /// See [`crate::host::Host::kept`].
+    /// See [`crate::host::Host::kept_topology`].
     pub(crate) kept_topology: tokio::sync::watch::Receiver<Arc<v1::Topology>>,
 }
 

@@ -13,14 +13,13 @@ use crate::shared::replica::{LongEntries, ShardShared};
 use crate::storage::checkpoint_disk::load_checkpoint;
 use crate::storage::checkpoint_files::{self};
 use crate::storage::data_dir::DataDir;
-use crate::storage::loads::{Advice, Loads};
+use crate::storage::loads::{self, Advice, Loads};
 use crate::storage::marker::Life;
 use anyhow::Context;
 use holdfast_backup::agent::Backups;
-use holdfast_backup::agent::restore::Restored;
+use holdfast_backup::agent::restore::{self, Restored};
 use holdfast_consensus::log::damaged;
 use holdfast_consensus::log::side_record::Decision;
-use holdfast_consensus::log::writer::LogWriterHandle;
 use holdfast_consensus::log::{is_surely_only_voter, newest_data};
 use holdfast_consensus::{LogReader, LogWrite, Replica, ReplicaConfig, StoredState};
 use holdfast_engine::{CheckpointSummary, Engine, EngineConfig, LoadError};
@@ -147,28 +146,49 @@ fn alone_on_a_thread(turn: &Mutex<()>, read: &mut (dyn FnMut() + Send)) {
 
 /// The real one.
 pub(crate) struct DataDisk {
-    pub(crate) data: Arc<DataDir>,
-    pub(crate) log: LogWriterHandle,
-    pub(crate) backups: Arc<Backups>,
-    pub(crate) node: Arc<NodeShared>,
-    pub(crate) topology: watch::Receiver<Arc<v1::Topology>>,
+    pub(super) data: Arc<DataDir>,
+    backups: Arc<Backups>,
+    pub(super) node: Arc<NodeShared>,
+    pub(super) topology: watch::Receiver<Arc<v1::Topology>>,
     /// Shards of which this process has opened a replica.
-    pub(crate) opened: Mutex<BTreeSet<ShardId>>,
+    opened: Mutex<BTreeSet<ShardId>>,
     /// Shards of which it has said that they wait for their former only copy to be kept.
-    pub(crate) waiting: Mutex<BTreeSet<ShardId>>,
-    pub(crate) restores: Admission,
+    waiting: Mutex<BTreeSet<ShardId>>,
+    restores: Admission,
     /// When the restore of a shard was last given up for that.
-    pub(crate) short_of_memory: Mutex<BTreeMap<ShardId, Instant>>,
-    pub(crate) loads: Admission,
+    short_of_memory: Mutex<BTreeMap<ShardId, Instant>>,
+    loads: Admission,
     /// Held for [`ReplicaDisk::read_aside`].
-    pub(crate) reading: Mutex<()>,
+    reading: Mutex<()>,
     /// Held by who goes through the log of a replica that is removed. Those that open do not wait for that.
-    pub(crate) going_through: Mutex<()>,
+    going_through: Mutex<()>,
     /// When this process began.
-    pub(crate) began: Instant,
+    began: Instant,
 }
 
 impl DataDisk {
+    pub(crate) fn new(
+        node: &Arc<NodeShared>,
+        data: &Arc<DataDir>,
+        backups: &Arc<Backups>,
+        topology: watch::Receiver<Arc<v1::Topology>>,
+    ) -> Self {
+        Self {
+            data: Arc::clone(data),
+            backups: Arc::clone(backups),
+            node: Arc::clone(node),
+            topology,
+            opened: Mutex::default(),
+            waiting: Mutex::default(),
+            restores: Admission::new(restore::BUFFER_BYTES, Admission::PATIENCE),
+            short_of_memory: Mutex::default(),
+            loads: Admission::new(loads::BUFFER_BYTES, loads::PASSED_AFTER),
+            reading: Mutex::default(),
+            going_through: Mutex::default(),
+            began: Instant::now(),
+        }
+    }
+
     fn report(&self, shard: ShardId, kind: &'static str, text: String) {
         tracing::warn!(%shard, text);
         self.node.report(shard, kind, text);
@@ -195,7 +215,7 @@ impl ReplicaDisk for DataDisk {
         &self,
         shard: ShardId,
     ) -> anyhow::Result<(Option<StoredState>, Box<dyn LogReader>)> {
-        let loaded = self.log.load(shard).context("the log writer stopped")?;
+        let loaded = self.node.log.load(shard).context("the log writer stopped")?;
         loaded.with_context(|| format!("{shard}: read the log"))
     }
 
@@ -218,13 +238,13 @@ impl ReplicaDisk for DataDisk {
     }
 
     fn write_log(&self, write: LogWrite) -> anyhow::Result<()> {
-        self.log.write(vec![write]);
+        self.node.log.write(vec![write]);
         Ok(())
     }
 
     fn decide(&self, shard: ShardId, raft_id: RaftId, stored: Option<&StoredState>) -> Decision {
         lock(&self.opened).insert(shard);
-        self.log.decide(shard, raft_id, stored)
+        self.node.log.decide(shard, raft_id, stored)
     }
 
     fn load_checkpoint(
@@ -279,7 +299,7 @@ impl ReplicaDisk for DataDisk {
                 "{shard}: its former only replica is here, and stays until its data can be kept"
             )
         })?;
-        self.log.destroy(shard);
+        self.node.log.destroy(shard);
         let folder = self.folder(shard);
         checkpoint_files::remove_all(&folder)
             .with_context(|| format!("remove {}", folder.display()))
