@@ -12,6 +12,8 @@ mod group;
 mod proposal;
 mod scrubs;
 mod shard_clock;
+#[cfg(feature = "simulation")]
+pub(crate) mod sim;
 mod transferees;
 
 pub(crate) use group::{Group, recovery_of};
@@ -60,12 +62,6 @@ impl Peers for TransportHandle {
     }
 }
 
-/// A simulation's executors, which take turns between the steps of a loop as their threads would.
-#[cfg(feature = "simulation")]
-pub(crate) trait Interleave: std::any::Any + Send {
-    fn interleave(&mut self, node: &NodeShared);
-}
-
 /// Where the consensus thread's effects go.
 pub(crate) struct Shell {
     pub(crate) node: Arc<NodeShared>,
@@ -82,12 +78,8 @@ pub(crate) struct Shell {
     pub(crate) level: u16,
     /// The cluster has co-location rules, or has had some.
     pub(crate) has_rules: bool,
-    /// Lent for a turn by a simulation.
     #[cfg(feature = "simulation")]
-    executors: Option<Box<dyn Interleave>>,
-    /// A simulation checks that no reply leaves before its commit. Processes that are only built with it have `None`.
-    #[cfg(feature = "simulation")]
-    committed: Option<Vec<(ShardId, RaftId, holdfast_consensus::Committed)>>,
+    probes: sim::Probes,
 }
 
 impl Shell {
@@ -107,9 +99,7 @@ impl Shell {
             level: EXECUTE_FIRST,
             has_rules: false,
             #[cfg(feature = "simulation")]
-            executors: None,
-            #[cfg(feature = "simulation")]
-            committed: None,
+            probes: sim::Probes::default(),
         }
     }
 
@@ -117,9 +107,7 @@ impl Shell {
     #[inline]
     pub(crate) fn let_executors_run(&mut self) {
         #[cfg(feature = "simulation")]
-        if let Some(executors) = &mut self.executors {
-            executors.interleave(&self.node);
-        }
+        self.probes.interleave(&self.node);
     }
 
     pub(crate) fn node_of(&self, shard: ShardId, replica: RaftId) -> NodeId {
@@ -337,24 +325,6 @@ impl ConsensusLoop {
             },
             ToConsensus::Stop => {}
         }
-    }
-
-    #[cfg(feature = "simulation")]
-    pub(crate) fn executors(&mut self) -> &mut Option<Box<dyn Interleave>> {
-        &mut self.shell.executors
-    }
-
-    /// The entries whose commit it has learnt since this was last called; none before the first call.
-    #[cfg(feature = "simulation")]
-    pub(crate) fn take_committed(
-        &mut self,
-    ) -> Vec<(ShardId, RaftId, holdfast_consensus::Committed)> {
-        self.shell.committed.replace(Vec::new()).unwrap_or_default()
-    }
-
-    #[cfg(feature = "simulation")]
-    pub(crate) fn replica(&self, shard: ShardId) -> Option<&holdfast_consensus::Replica> {
-        self.groups.get(&shard).map(|group| &group.replica)
     }
 
     fn with(&mut self, shard: ShardId, act: impl FnOnce(&mut Group, &mut Shell)) {

@@ -56,7 +56,7 @@ impl Executors {
     }
 }
 
-impl crate::raft::Interleave for Executors {
+impl crate::raft::sim::Interleave for Executors {
     /// A consensus loop is between two steps.
     fn interleave(&mut self, node: &NodeShared) {
         let ready: Vec<_> = self.hosted.keys().copied().filter(|it| self.has_input(*it)).collect();

@@ -553,11 +553,7 @@ impl Group {
         }
         if !out.committed.is_empty() {
             #[cfg(feature = "simulation")]
-            if let Some(history) = &mut shell.committed {
-                let raft_id = self.handle.shared.raft_id;
-                let note = |entry| (shard, raft_id, entry);
-                history.extend(out.committed.iter().cloned().map(note));
-            }
+            shell.probes.note_committed(shard, self.handle.shared.raft_id, &out.committed);
             self.take_committed(now, std::mem::take(&mut out.committed));
             shell.let_executors_run();
         }

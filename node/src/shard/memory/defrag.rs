@@ -42,7 +42,7 @@ pub(in crate::shard) struct Defrag {
     /// When the last try failed, and what it had taken.
     failed: Option<(Instant, Duration)>,
     /// In place of what the allocator says, until it is done.
-    due: Option<Waste>,
+    pub(in crate::shard) due: Option<Waste>,
 }
 
 impl Defrag {
@@ -94,12 +94,6 @@ impl Density {
 }
 
 impl Executor {
-    /// As if the heap were so.
-    #[cfg(feature = "simulation")]
-    pub(crate) fn imagine_waste(&mut self, waste: Waste) {
-        self.memory.defrag.due = Some(waste);
-    }
-
     /// Between two entries, and at the end of a turn; only on the executor's own thread.
     #[inline]
     pub(in crate::shard) fn look_at_waste(&mut self) {

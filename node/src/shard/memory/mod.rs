@@ -60,7 +60,7 @@ const TOO_MUCH_CODE: &str = "OOM scripts and functions may take a quarter of 'ma
 pub(super) struct Memory {
     pub(super) limit: MemoryLimit,
     pub(super) admission: RequestAdmission,
-    defrag: defrag::Defrag,
+    pub(super) defrag: defrag::Defrag,
     /// The end of the log when the replica was opened.
     replay_end: LogIndex,
 }
