@@ -31,8 +31,6 @@ const LACKING_TICKS: u32 = 10;
 const LAG_ENTRIES_MAX: u64 = v1::ReplicaStatus::KEEPS_UP_WITHIN;
 /// From so many bytes on entries claim their room. With shorter ones a disk is seen to be short of it in time.
 const LONG_BYTES: u64 = 64 << 10;
-/// Less than this of names goes to followers that are short of room, into their reserve: deletions may be what frees any.
-const HUGE_NAME_BYTES: u64 = 2 * holdfast_engine::NAMES_BYTES_MAX as u64;
 /// A follower that has answered no heartbeat for so long is not counted on to store a long entry.
 const HEARD_WITHIN: Duration = Duration::from_secs(2);
 /// One that has stored nothing for so long gets no further by itself.
@@ -197,9 +195,7 @@ impl Group {
             if !is_long(len) || !record.is_deletion() {
                 return true;
             }
-            self.disks.forget_silent(now);
-            let fits = room.could_claim(bytes + len)
-                && (len < HUGE_NAME_BYTES || self.majority_has_room(room, len / 2));
+            let fits = room.could_claim(bytes + len);
             if fits {
                 bytes += len;
             } else {
@@ -211,15 +207,14 @@ impl Group {
 
     /// For the links, which let long writes in.
     pub(super) fn publish_followers_memory(&mut self, now: Duration) {
-        self.handle
-            .shared
+        self.shared
             .peers
             .followers_memory
             .store(self.transferees.least_memory(now), Ordering::Relaxed);
     }
 
     fn majority_has_room(&self, room: &Room, bytes: u64) -> bool {
-        let own = (self.handle.shared.raft_id, room.longest_entry());
+        let own = (self.shared.raft_id, room.longest_entry());
         let heard =
             || self.disks.longest.iter().map(|(id, (longest, _))| (*id, *longest)).chain([own]);
         let has_room = |peer: &PeerProgress| {
@@ -250,7 +245,7 @@ impl Group {
         let known = message.entries.partition_point(|entry| self.replica.has_entry(place(entry)));
         let bytes = bytes_of(&message.entries[known..]);
         if bytes == 0
-            || term < self.handle.shared.role.term()
+            || term < self.shared.role.term()
             || !self.replica.has_entry((LogIndex(message.index), Term(message.log_term)))
             || room.claim(bytes)
         {
@@ -274,15 +269,15 @@ impl Group {
         if self.disks.blocked.is_empty() || now < self.disks.clear_from {
             return;
         }
-        let data_bytes = self.handle.shared.data.used_bytes();
+        let data_bytes = self.shared.data.used_bytes();
         let is_helped = |id| self.disks.blocked.get(id).is_some_and(|room| data_bytes <= *room);
-        let followers = self.handle.shared.peers.followers();
+        let followers = self.shared.peers.followers();
         let stuck = followers.iter().filter(|it| is_helped(&it.raft_id) && it.lag >= STUCK_AFTER);
         let Some(next) = stuck.map(|it| LogIndex(it.matched.0 + 1)).max() else { return };
         self.disks.clear_from = now + STUCK_AFTER;
         if next.0 <= self.replica.status().checkpoint_index {
             self.drop_log(now, next);
-        } else if next <= self.handle.shared.progress.applied_index() {
+        } else if next <= self.shared.progress.applied_index() {
             self.handle.executor.send(ToExecutor::Checkpoint(None));
         }
     }
@@ -298,7 +293,7 @@ impl Group {
     /// Such entries leave the log once a checkpoint has them. The archive and followers are waited for only while this node could
     /// read them: else each primary in turn would end at the try.
     pub(super) fn drop_entries_beyond_memory(&mut self, now: Duration, shell: &Shell) {
-        let Some(long) = *lock(&self.handle.shared.checkpoints.long_entries) else { return };
+        let Some(long) = *lock(&self.shared.checkpoints.long_entries) else { return };
         let is_urgent = !long.are_borne(shell.node.memory_bytes, shell.node.shards.used_memory());
         let checkpoint = LogIndex(self.replica.status().checkpoint_index);
         if long.last > checkpoint {
@@ -314,7 +309,7 @@ impl Group {
         } else if !self.drop_log(now, long.last) {
             return;
         }
-        lock(&self.handle.shared.checkpoints.long_entries).take_if(|now| now.last == long.last);
+        lock(&self.shared.checkpoints.long_entries).take_if(|now| now.last == long.last);
     }
 
     /// See [`holdfast_consensus::log::index`].
@@ -324,7 +319,7 @@ impl Group {
             return;
         }
         let (checkpoint, applied) =
-            (self.replica.status().checkpoint_index, self.handle.shared.progress.applied_index().0);
+            (self.replica.status().checkpoint_index, self.shared.progress.applied_index().0);
         let extent = Extent { truncated: first.0, checkpoint, applied };
         let remedy = self.index_share.remedy(extent, shell.node.shards.all().len() as u64);
         if let Some(to) = remedy.drop_to.map(LogIndex) {
@@ -333,7 +328,7 @@ impl Group {
                 tracing::warn!(shard = %self.shard(), %needed, %to, "the logs have too many entries for the memory: some go that the archive or a follower needs");
             }
             // A follower that gets on slowly would cost a sync at each tick.
-            let is_archived_part = self.handle.shared.archive.archived(now) == Some(needed);
+            let is_archived_part = self.shared.archive.archived(now) == Some(needed);
             if remedy.is_urgent || needed >= to {
                 self.replica.drop_log(to);
             } else if is_archived_part {
@@ -347,7 +342,7 @@ impl Group {
 
     /// By the archive, or by a follower that is not left behind the `first` yet, silent or not.
     fn needed_after(&self, now: Duration, first: LogIndex) -> LogIndex {
-        let shared = &self.handle.shared;
+        let shared = &self.shared;
         let peers = if shared.role.is_leader() { self.replica.progress() } else { Vec::new() };
         let followers = peers.iter().filter(|peer| peer.snapshot || peer.matched >= first);
         followers
@@ -359,7 +354,7 @@ impl Group {
 
     /// Not before it is archived, nor under a follower that is on its way there: false then.
     fn drop_log(&mut self, now: Duration, to: LogIndex) -> bool {
-        let shared = &self.handle.shared;
+        let shared = &self.shared;
         let followers = shared.peers.followers();
         let is_stuck = |id| followers.iter().any(|it| it.raft_id == id && it.lag >= STUCK_AFTER);
         let needs_it =
@@ -379,14 +374,14 @@ impl Group {
             room.left_for_checkpoints() == 0
                 && append.commit.saturating_sub(append.index) > LAG_ENTRIES_MAX
         };
-        self.handle.shared.checkpoints.is_clogged.load(Ordering::Relaxed)
+        self.shared.checkpoints.is_clogged.load(Ordering::Relaxed)
             && room.is_short()
             && (self.disks.spared_in == Some(append.term) || is_hopeless())
     }
 
     /// What a leader's heartbeats say.
     pub(super) fn spares_short(&self) -> bool {
-        let shared = &self.handle.shared;
+        let shared = &self.shared;
         self.disks.pace.is_kept && shared.role.is_serving() && !shared.limits.is_out_of_room()
     }
 
@@ -394,12 +389,12 @@ impl Group {
     pub(super) fn fit_log(&mut self, now: Duration, room: &Room) {
         self.disks.untaken.take_if(|it| {
             room.could_claim(it.bytes)
-                || it.term < self.handle.shared.role.term()
+                || it.term < self.shared.role.term()
                 || self.replica.has_entry(it.first)
         });
         self.replica.limit_log_tail(room.share_of_a_log(u64::MAX, LOG_TAILS_DISK_PART));
         // A longer log would take longer to send than the next checkpoint. Room must stay to copy it: only so is it freed.
-        let data_bytes = self.handle.shared.data.used_bytes();
+        let data_bytes = self.shared.data.used_bytes();
         let lag = room.share_of_a_log(data_bytes, LAGS_DISK_PART);
         self.replica.allow_lag(lag.min(room.spare_for_log() / 2));
         if room.is_short() {
@@ -417,7 +412,7 @@ impl Group {
             return self.refuse_writes(shell, false);
         }
         self.clear_way(now);
-        let own = self.handle.shared.raft_id;
+        let own = self.shared.raft_id;
         let mut voters = self.replica.progress();
         self.disks.short.retain(|id| voters.iter().any(|peer| peer.raft_id == *id));
         let short = &self.disks.short;
@@ -453,7 +448,7 @@ impl Group {
     }
 
     fn refuse_writes(&self, shell: &Shell, out: bool) {
-        let shared = &self.handle.shared;
+        let shared = &self.shared;
         if !shared.role.is_serving() || shared.limits.is_out_of_room() == out {
             return;
         }

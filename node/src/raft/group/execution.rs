@@ -73,7 +73,7 @@ impl Group {
         if self.executing.has_batch() || !self.may_propose(now) || self.is_stale() {
             return;
         }
-        if self.handle.shared.commit_queue.len_bytes() > HELD_BYTES_MAX {
+        if self.shared.commit_queue.len_bytes() > HELD_BYTES_MAX {
             return;
         }
         let Ok(index) = self.replica.next_index() else { return };
@@ -158,9 +158,9 @@ impl Group {
     #[cold]
     fn give_up_batch(&mut self, shell: &Shell) {
         debug_assert!(false, "something was proposed while the executor had a batch");
-        let (shard, raft_id) = (self.shard(), self.handle.shared.raft_id);
+        let (shard, raft_id) = (self.shard(), self.shared.raft_id);
         tracing::error!(%shard, "an executed batch has lost its place in the log");
-        self.handle.shared.commit_queue.close(self.not_primary());
+        self.shared.commit_queue.close(self.not_primary());
         self.executing.batch.iter_mut().for_each(|batch| batch.entry = None);
         shell.event(HostEvent::Replica(hosting::Input::BeginAgain {
             shard,
@@ -199,7 +199,7 @@ impl Group {
                 }
             }
         }
-        let shared = &self.handle.shared;
+        let shared = &self.shared;
         let run = shared.execution.script.run();
         let known = self.executing.script.filter(|(known, _)| Some(*known) == run);
         self.executing.script = run.map(|run| known.unwrap_or((run, now)));
@@ -234,7 +234,7 @@ impl Group {
     }
 
     pub(super) fn is_stale(&self) -> bool {
-        self.handle.shared.progress.is_stale.load(Ordering::Relaxed)
+        self.shared.progress.is_stale.load(Ordering::Relaxed)
     }
 
     /// Answers all that waits behind a script which has run for long, as Redis does.
@@ -242,7 +242,7 @@ impl Group {
         if !self.serves || self.executing.script.is_none_or(|(_, since)| now < since + BUSY_AFTER) {
             return;
         }
-        let shared = &self.handle.shared;
+        let shared = &self.shared;
         if shared.execution.script.run() != self.executing.script.map(|(run, _)| run) {
             return;
         }
@@ -264,7 +264,7 @@ impl Group {
 
     /// If the process is about to end for a request, has that quarantined first.
     pub(super) fn look_at_attempt(&mut self, now: Duration, shell: &Shell) {
-        if !self.handle.shared.execution.attempt.is_abandoned() {
+        if !self.shared.execution.attempt.is_abandoned() {
             return;
         }
         if self.last_entry.is_none() && self.executing.has_batch() {
@@ -276,13 +276,13 @@ impl Group {
             None => self.serves,
         };
         if !waits {
-            self.handle.shared.execution.attempt.close();
+            self.shared.execution.attempt.close();
         }
     }
 
     /// Proposes the entry that warns the next primary.
     fn quarantine(&mut self, now: Duration, shell: &Shell) -> Option<LogIndex> {
-        let shared = &self.handle.shared;
+        let shared = &self.shared;
         let id = shared.marker.executing()?;
         let mut own = super::Pending::default();
         own.push_internal(self.shard(), &[InternalRecord::quarantine(id)]);
@@ -299,7 +299,7 @@ impl Group {
         let RepairMessage { is_answer, id, index, body } = message;
         let message = v1::RaftMessage {
             kind: if is_answer { REPAIR_ANSWER } else { REPAIR_REQUEST },
-            from: self.handle.shared.raft_id.0,
+            from: self.shared.raft_id.0,
             to: to.unwrap_or_else(|| self.replica.role().leader).0,
             index: index.0,
             commit: id,
@@ -315,7 +315,7 @@ impl Group {
             return Some(message);
         }
         let v1::RaftMessage { kind, from, to, index, commit: id, context: body, .. } = message;
-        if to == self.handle.shared.raft_id.0 {
+        if to == self.shared.raft_id.0 {
             let message = RepairMessage {
                 is_answer: kind == REPAIR_ANSWER,
                 id,

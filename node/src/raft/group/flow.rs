@@ -40,7 +40,7 @@ impl Group {
     pub(super) fn count_arrears(&mut self, now: Duration) {
         self.apply_lag.count(
             now,
-            self.handle.shared.progress.applied_index(),
+            self.shared.progress.applied_index(),
             self.replica.unwritten_bytes(),
         );
     }
@@ -55,7 +55,7 @@ impl Group {
 
     /// If so, the executor wakes this thread when it has applied more.
     fn executor_lags(&self) -> bool {
-        let shared = &self.handle.shared;
+        let shared = &self.shared;
         // Entries would go by the memory that was left before the repacking. The next tick looks again.
         if shared.progress.loads.load(Ordering::Relaxed) {
             return true;

@@ -17,7 +17,7 @@ use super::transferees::Transferees;
 use crate::hosting;
 use crate::shared::messages::{GroupParts, HostEvent, OrderAsker, ShardHandle, ToExecutor};
 use crate::shared::records::{InternalRecord, Reservations, WriteChunk, answer_chunk};
-use crate::shared::replica::Follower;
+use crate::shared::replica::{Follower, ShardShared};
 use bytes::Bytes;
 use disk_space::Disks;
 use execution::Executing;
@@ -40,6 +40,7 @@ use orders::Awaited;
 use progress::SyncPoints;
 use stall::Stalls;
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -70,7 +71,9 @@ pub(crate) fn retired(topology: &v1::Topology) -> Ranges {
 
 pub(crate) struct Group {
     pub(crate) replica: Replica,
-    pub(super) handle: ShardHandle,
+    /// That of `handle`.
+    shared: Arc<ShardShared>,
+    handle: ShardHandle,
     pending: Pending,
     pacing: Pacing,
     pub(super) transferees: Transferees,
@@ -131,6 +134,7 @@ impl Group {
     pub(crate) fn new(parts: GroupParts) -> Self {
         Self {
             replica: parts.replica,
+            shared: Arc::clone(&parts.handle.shared),
             handle: parts.handle,
             pending: Pending::default(),
             pacing: Pacing::default(),
@@ -172,7 +176,7 @@ impl Group {
     }
 
     pub(crate) fn shard(&self) -> ShardId {
-        self.handle.shared.shard
+        self.shared.shard
     }
 
     /// Writes of a link. A leader that does not serve yet keeps them: it will in a moment.
@@ -188,7 +192,7 @@ impl Group {
     pub(crate) fn take_internal(&mut self, records: &[InternalRecord]) {
         // The executor asks again if the leadership went in between.
         if self.serves {
-            self.pending.push_internal(self.handle.shared.shard, records);
+            self.pending.push_internal(self.shared.shard, records);
         }
     }
 
@@ -202,7 +206,7 @@ impl Group {
     pub(crate) fn follow_recovery(&mut self, now: Duration, shard: &v1::ShardInfo) {
         let lossless = shard.recovery.as_ref().filter(|recovery| recovery.lossless);
         self.lossless = self.lossless.max(lossless.map(|recovery| recovery.number));
-        if let Some(recovery) = recovery_of(shard, self.handle.shared.raft_id) {
+        if let Some(recovery) = recovery_of(shard, self.shared.raft_id) {
             self.replica.recover(now, recovery);
         }
     }
@@ -223,7 +227,7 @@ impl Group {
         own.push_internal(self.shard(), &records);
         self.begin_time(shell);
         let time_ms = self.clock.stamp(now);
-        let level = shell.level.max(self.handle.shared.progress.level());
+        let level = shell.level.max(self.shared.progress.level());
         let header = BatchHeader { level, count: 0, time_ms, seed: self.seeds.draw(), grow_to: 0 };
         let Some(entry) = own.next_entry(header) else { return };
         match self.replica.propose_recovery(now, entry.data) {
@@ -238,7 +242,7 @@ impl Group {
         let shard = self.shard();
         let (term, from) = (Term(message.term), RaftId(message.from));
         if message.kind == HEARTBEAT && term == self.term && !self.leads {
-            self.handle.shared.peers.another_loads.store(message.loads, Ordering::Relaxed);
+            self.shared.peers.another_loads.store(message.loads, Ordering::Relaxed);
             if message.settled > 0 {
                 self.stalls.end();
             }
@@ -257,7 +261,7 @@ impl Group {
             self.transferees.hear_memory(now, from, message.memory_beside_data);
             self.publish_followers_memory(now);
         }
-        let shared = &self.handle.shared;
+        let shared = &self.shared;
         let bytes = message.entries.iter().map(|entry| entry.data.len()).sum();
         if !message.entries.is_empty()
             && message.term == self.term.0
@@ -275,7 +279,7 @@ impl Group {
         match self.replica.step(now, message) {
             Ok(()) => {}
             Err(error) if error.is_final() => {
-                let raft_id = self.handle.shared.raft_id;
+                let raft_id = self.shared.raft_id;
                 shell.log.condemn(shard, raft_id);
                 let lost = hosting::Input::Amnesia { raft_id, reason: error.to_string() };
                 shell.event(HostEvent::Replica(lost));
@@ -290,14 +294,14 @@ impl Group {
         self.publish_followers_memory(now);
         self.drop_entries_beyond_memory(now, shell);
         self.drop_entries_beyond_index(now, shell);
-        if self.handle.shared.progress.stall().is_some() {
+        if self.shared.progress.stall().is_some() {
             self.replica.stand_still();
         }
         if self.scrubs.is_due(now) {
             self.handle.executor.send(ToExecutor::Scrub);
         }
         if self.leads {
-            self.pacing.follow(self.handle.shared.raft_id, &self.replica.membership());
+            self.pacing.follow(self.shared.raft_id, &self.replica.membership());
             self.look_at_followers(now, shell);
             self.look_at_disks(now, shell);
             self.look_at_reads();
@@ -320,7 +324,7 @@ impl Group {
 
     /// Everything older is applied: our entries go on from its time.
     fn begin_time(&mut self, shell: &Shell) {
-        let shared = &self.handle.shared;
+        let shared = &self.shared;
         let unix_us = shell.node.clock.surely_reached_us();
         let (ahead_ms, applied_ms) = (shared.time.clock_ahead_ms(), shared.time.cluster_time_ms());
         self.clock.begin(clock::monotonic(), unix_us, ahead_ms, applied_ms);
@@ -329,7 +333,7 @@ impl Group {
     }
 
     fn follow_clock(&mut self, now: Duration, shell: &Shell) {
-        let shared = &self.handle.shared;
+        let shared = &self.shared;
         let before_ms = shared.time.clock_ahead_ms();
         let is_trusted = !shell.node.clock.awaits_majority();
         let was_set =
@@ -351,7 +355,7 @@ impl Group {
 
     /// The lease is kept while reads come, and for a second after.
     fn look_at_reads(&mut self) {
-        if self.handle.shared.role.reads_came.swap(false, Ordering::Relaxed) {
+        if self.shared.role.reads_came.swap(false, Ordering::Relaxed) {
             self.ticks_without_reads = 0;
         } else {
             self.ticks_without_reads = self.ticks_without_reads.saturating_add(1);
@@ -366,7 +370,7 @@ impl Group {
             return;
         }
         self.followers_in = FOLLOWERS_EVERY_TICKS - 1;
-        let shared = &self.handle.shared;
+        let shared = &self.shared;
         let last = LogIndex(self.replica.status().last_index);
         let others = self.replica.progress();
         let others = others.iter().filter(|peer| peer.raft_id != shared.raft_id);
@@ -440,12 +444,12 @@ impl Group {
         }
         self.count_arrears(now);
         if self.replica.is_replaying() {
-            self.handle.shared.progress.wake_when_applied.store(true, Ordering::SeqCst);
-            if self.handle.shared.progress.stall().is_some() {
+            self.shared.progress.wake_when_applied.store(true, Ordering::SeqCst);
+            if self.shared.progress.stall().is_some() {
                 self.replica.stand_still();
             }
         }
-        self.handle.shared.role.publish_lease(self.replica.lease_until());
+        self.shared.role.publish_lease(self.replica.lease_until());
         if !self.awaited.is_empty() {
             self.end_changes();
         }
@@ -463,7 +467,7 @@ impl Group {
 
     /// The next entry gets no earlier time than what its writers have seen on other shards.
     fn stamp_after_causes(&mut self, now: Duration, shell: &Shell) {
-        let ahead_ms = self.handle.shared.time.clock_ahead_ms();
+        let ahead_ms = self.shared.time.clock_ahead_ms();
         self.clock.not_before(now, shell.node.clock.cause_ms().saturating_add_signed(-ahead_ms));
     }
 
@@ -489,9 +493,9 @@ impl Group {
         }
         let time_ms = self.clock.stamp(now);
         // Another primary may have known of a higher one already.
-        let level = shell.level.max(self.handle.shared.progress.level());
+        let level = shell.level.max(self.shared.progress.level());
         let (seed, grow_to) =
-            (self.seeds.draw(), self.handle.shared.limits.grow_to.load(Ordering::Relaxed));
+            (self.seeds.draw(), self.shared.limits.grow_to.load(Ordering::Relaxed));
         let entry =
             self.pending.next_entry(BatchHeader { level, count: 0, time_ms, seed, grow_to })?;
         self.last_count = entry.count;
@@ -507,25 +511,25 @@ impl Group {
             self.take_role(shell, role);
             shell.let_executors_run();
         }
-        self.handle.shared.role.publish_lease(self.replica.lease_until());
+        self.shared.role.publish_lease(self.replica.lease_until());
         for message in &mut out.messages {
             match message.kind {
                 HEARTBEAT if self.serves => {
                     // Builds that also know older format versions take no checkpoint beyond this.
-                    message.settled = self.handle.shared.progress.applied_index().0;
+                    message.settled = self.shared.progress.applied_index().0;
                     message.spares_short = self.spares_short();
                     message.time_us = self.clock.time_us(clock::monotonic());
                     message.loads = self.transferees.another_loads(RaftId(message.to));
                 }
                 HEARTBEAT_RESPONSE => {
-                    self.handle.shared.progress.stall().inspect(|it| stall::report(*it, message));
+                    self.shared.progress.stall().inspect(|it| stall::report(*it, message));
                     // Neither could serve if it were handed the shard.
-                    message.loads = self.handle.shared.progress.loads.load(Ordering::Relaxed)
-                        || self.is_stale();
+                    message.loads =
+                        self.shared.progress.loads.load(Ordering::Relaxed) || self.is_stale();
                     message.memory_beside_data =
                         holdfast_memory::left_beside(|| shell.node.shards.used_memory())
                             .unwrap_or(0);
-                    let applied = self.handle.shared.progress.applied_index();
+                    let applied = self.shared.progress.applied_index();
                     message.asks_again = self.apply_lag.asks_again(now, applied);
                     self.disks.tell(&shell.node.room, message);
                 }
@@ -553,7 +557,7 @@ impl Group {
         }
         if !out.committed.is_empty() {
             #[cfg(feature = "simulation")]
-            shell.probes.note_committed(shard, self.handle.shared.raft_id, &out.committed);
+            shell.probes.note_committed(shard, self.shared.raft_id, &out.committed);
             self.take_committed(now, std::mem::take(&mut out.committed));
             shell.let_executors_run();
         }
@@ -580,7 +584,7 @@ impl Group {
         }
         if let Some(index) = out.checkpoint_recorded.take() {
             // Not by the host, which may be waiting for the room of the former one.
-            self.handle.shared.checkpoints.recorded_index.store(index.0, Ordering::Relaxed);
+            self.shared.checkpoints.recorded_index.store(index.0, Ordering::Relaxed);
             shell.event(HostEvent::CheckpointRecorded { shard, index });
         }
         out.membership = None;
@@ -599,13 +603,13 @@ impl Group {
         }
         faults::reach(Point::AfterCommit);
         if self.serves {
-            self.handle.shared.commit_queue.commit(last);
+            self.shared.commit_queue.commit(last);
         }
         self.given_to_executor = last;
         let bytes = committed.iter().map(|entry| entry.data.len()).sum();
         // A stalled executor drops them.
-        if self.handle.shared.progress.stall().is_none() {
-            self.apply_lag.add(now, last, bytes, self.handle.shared.progress.applied_index());
+        if self.shared.progress.stall().is_none() {
+            self.apply_lag.add(now, last, bytes, self.shared.progress.applied_index());
         }
         self.unapplied = (self.unapplied.0 + committed.len(), self.unapplied.1 + bytes);
         self.handle.executor.send_quietly(ToExecutor::Committed(committed));
@@ -631,8 +635,8 @@ impl Group {
         let lost = self.leads && (!leads || role.term != self.term);
         self.term = role.term;
         self.scrubs.follow(clock::monotonic(), role.leader != RaftId(0));
-        self.handle.shared.peers.another_loads.store(false, Ordering::Relaxed);
-        self.handle.shared.role.publish_role(leads, role.term, leader);
+        self.shared.peers.another_loads.store(false, Ordering::Relaxed);
+        self.shared.role.publish_role(leads, role.term, leader);
         shell.let_executors_run();
         if lost {
             self.lose_leadership(shell);
@@ -658,7 +662,7 @@ impl Group {
         self.serves = serving;
         if serving {
             self.begin_time(shell);
-            self.handle.shared.commit_queue.open(self.term);
+            self.shared.commit_queue.open(self.term);
             (self.retiring, self.ticks_serving) = (Ranges::default(), 0);
         }
         let (shard, term, node) = (self.shard(), self.term, shell.node.node);
@@ -668,8 +672,8 @@ impl Group {
             // they do not know as the primary.
             shell.node.links.broadcast(&announcement);
         }
-        self.handle.shared.role.publish_lease(self.replica.lease_until());
-        self.handle.shared.role.publish_serving(serving);
+        self.shared.role.publish_lease(self.replica.lease_until());
+        self.shared.role.publish_serving(serving);
         shell.let_executors_run();
         self.publish_status();
         self.handle.executor.send(ToExecutor::RoleChanged);
@@ -685,16 +689,16 @@ impl Group {
     /// committed, and is then found as done by its lane and seq.
     fn lose_leadership(&mut self, shell: &mut Shell) {
         self.serves = false;
-        self.handle.shared.progress.undecided.store(0, Ordering::Relaxed);
+        self.shared.progress.undecided.store(0, Ordering::Relaxed);
         self.followers.clear();
         self.pacing = Pacing::default();
-        self.handle.shared.peers.publish_followers(Vec::new());
-        self.handle.shared.role.publish_serving(false);
+        self.shared.peers.publish_followers(Vec::new());
+        self.shared.role.publish_serving(false);
         shell.let_executors_run();
-        self.handle.shared.limits.set_out_of_room(false);
-        self.handle.shared.role.publish_lease(None);
+        self.shared.limits.set_out_of_room(false);
+        self.shared.role.publish_lease(None);
         let payload = self.not_primary();
-        self.handle.shared.commit_queue.close(payload);
+        self.shared.commit_queue.close(payload);
         let status = AnswerStatus::NotPrimary;
         let proposed = self.in_flight.drain(..).map(|(_, entry, _)| entry);
         let proposed = proposed.chain(self.executing.end());
@@ -709,14 +713,14 @@ impl Group {
     /// The replica leaves this thread.
     pub(crate) fn close(&mut self, shell: &mut Shell) {
         self.lose_leadership(shell);
-        self.handle.shared.role.publish_role(false, self.term, NodeId(0));
+        self.shared.role.publish_role(false, self.term, NodeId(0));
         self.handle.executor.send(ToExecutor::RoleChanged);
         self.handle.executor.send(ToExecutor::Stop);
     }
 
     pub(crate) fn checkpoint_taken(&mut self, now: Duration, index: LogIndex, room: &Room) {
         // Writes go before what is archived.
-        let archived = self.handle.shared.archive.archived(now).filter(|_| !room.is_short());
+        let archived = self.shared.archive.archived(now).filter(|_| !room.is_short());
         self.replica.keep_log_after(archived);
         if let Err(error) = self.replica.checkpoint_taken(now, index) {
             tracing::debug!(shard = %self.shard(), %index, %error, "checkpoint not recorded");
@@ -738,11 +742,11 @@ impl Group {
         let copy_of = self.copy_of.filter(|(_, at)| clock::monotonic() < *at + COPY_TOLD_FOR);
         status.copy_of = copy_of.map_or(0, |(source, _)| source.0);
         status.catches_up = !status.serving && !self.catch_up.is_over();
-        self.handle.shared.publish_status(status);
+        self.shared.publish_status(status);
     }
 
     fn not_primary(&self) -> [u8; 16] {
-        not_primary_payload(self.handle.shared.role.term(), self.handle.shared.role.leader_node())
+        not_primary_payload(self.shared.role.term(), self.shared.role.leader_node())
     }
 }
 

@@ -167,7 +167,7 @@ impl Group {
     }
 
     pub(super) fn is_heir(&self, peer: &PeerProgress) -> bool {
-        peer.raft_id != self.handle.shared.raft_id
+        peer.raft_id != self.shared.raft_id
             && peer.voter
             && peer.active
             && !peer.snapshot
@@ -175,7 +175,7 @@ impl Group {
     }
 
     pub(super) fn leave_if_loading(&mut self, now: Duration) {
-        let loads = self.handle.shared.progress.loads.load(Ordering::Relaxed);
+        let loads = self.shared.progress.loads.load(Ordering::Relaxed);
         if self.transferees.is_one_needed(now, self.leads && loads)
             && let Some(to) = self.best_successor()
         {
@@ -247,6 +247,6 @@ impl Group {
 
     fn status(&self) -> v1::ReplicaStatus {
         self.publish_status();
-        self.handle.shared.status()
+        self.shared.status()
     }
 }

@@ -58,7 +58,7 @@ impl Group {
     }
 
     fn describe_progress(&self, applied: LogIndex) -> String {
-        let shared = &self.handle.shared;
+        let shared = &self.shared;
         let (applied, synced) = (applied.0, self.sync_points.last.0);
         let mut text = format!("applied_index:{applied}\r\nsynced_index:{synced}\r\n");
         let published = shared.peers.followers();

@@ -97,7 +97,7 @@ fn stops_at(stall: Stall) -> LogIndex {
 impl Group {
     /// In each tick of a leader.
     pub(super) fn look_at_stall(&mut self, now: Duration, shell: &Shell) {
-        let shared = &self.handle.shared;
+        let shared = &self.shared;
         let Some(stall) = shared.progress.stall() else {
             shared.progress.undecided.store(0, Ordering::Relaxed);
             return self.stalls.end();
@@ -132,7 +132,7 @@ impl Group {
         shell: &Shell,
         index: LogIndex,
     ) -> Result<(), String> {
-        let shared = &self.handle.shared;
+        let shared = &self.shared;
         let stall = shared.progress.stall().filter(|it| self.leads && !it.has_diverged);
         let Some(Position { record, .. }) =
             stall.map(|it| it.position).filter(|it| it.index == index)
