@@ -22,7 +22,7 @@ class Choice:
         self.random = random.Random(seed)
 
     def key(self):
-        return "{r}" + self.random.choice("abcd")
+        return self.random.choice("abcd")
 
     def step(self):
         kind = self.random.choices(
@@ -54,8 +54,8 @@ class Choice:
 
     def users(self):
         pick = self.random.choice
-        rule = pick(["on", "off", "+@all", "-@all", "+get", "-set", "~{r}a", "~*", "resetkeys", ">pw",
-                     "nopass", "resetchannels", "&c*", "+nosuch", "%R~{r}b", "reset"])
+        rule = pick(["on", "off", "+@all", "-@all", "+get", "-set", "~a", "~*", "resetkeys", ">pw",
+                     "nopass", "resetchannels", "&c*", "+nosuch", "%R~b", "reset"])
         return [pick([f"ACL SETUSER joe {rule}", "ACL GETUSER joe", "ACL DELUSER joe", "ACL WHOAMI",
                       "ACL USERS", f"ACL DRYRUN joe GET {self.key()}", f"ACL DRYRUN joe SET {self.key()} 1",
                       "AUTH joe wrong"])]
@@ -80,8 +80,6 @@ class Choice:
     def transaction(self):
         between = [command for _ in range(self.random.randrange(4))
                    for command in self.random.choice([self.data, self.data, self.scripts, self.clients])()]
-        # With several shards a transaction keeps to keys, and waits for nothing.
-        between = [each for each in between if "BLPOP" not in each and each[0] != "SCRIPT"]
         return ["MULTI", *between, self.random.choice(["EXEC", "EXEC", "DISCARD"])]
 
 

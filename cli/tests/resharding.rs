@@ -195,6 +195,12 @@ async fn a_dry_run_warns_and_its_plan_is_carried_out_until_it_expires() {
         () = load => {}
         () = order(&cluster, "rebalance --by-load") => {}
     }
-    let parted = cluster.connect().await.unwrap().call(&["RENAME", "b", "c"]).await.unwrap();
-    assert!(parted.as_bytes().unwrap().starts_with(b"CROSSSLOT"));
+    // A rename between two shards is a transaction, and no longer one command.
+    let mut client = cluster.connect().await.unwrap();
+    call(&mut client, &["SET", "b", "1"]).await;
+    call(&mut client, &["RENAME", "b", "c"]).await;
+    let stats = call(&mut client, &["INFO", "stats"]).await;
+    assert!(
+        String::from_utf8_lossy(stats.as_bytes().unwrap()).contains("cross_shard_transactions:1")
+    );
 }

@@ -73,6 +73,16 @@ pub(crate) enum Step<'a> {
     Forget {
         waiter: WaiterName,
     },
+    /// A key comes from another shard, or goes back. `entry` is written as for a move of slots, and has the key; if
+    /// it is empty, `key` is deleted.
+    Replace {
+        db: u16,
+        key: &'a [u8],
+        entry: &'a [u8],
+        is_guest: bool,
+    },
+    /// Encoded [`Updates`](holdfast_proto::transaction::Updates) of the table of transactions over shards.
+    Transactions(&'a [u8]),
     /// What the record's client was answered, for the case that it asks again.
     Reply(&'a [u8]),
 }
@@ -90,6 +100,8 @@ const UPDATE_WAITER: u8 = 9;
 const UNBLOCK: u8 = 10;
 const FORGET: u8 = 11;
 const REPLY: u8 = 12;
+const REPLACE: u8 = 13;
+const TRANSACTIONS: u8 = 14;
 
 impl<'a> Step<'a> {
     pub(crate) fn write(self, out: &mut Vec<u8>) {
@@ -145,6 +157,17 @@ impl<'a> Step<'a> {
                 out.push(FORGET);
                 put_waiter(waiter, out);
             }
+            Self::Replace { db, key, entry, is_guest } => {
+                out.push(REPLACE);
+                out.put_u16_le(db);
+                put_bytes(key, out);
+                put_bytes(entry, out);
+                out.push(is_guest.into());
+            }
+            Self::Transactions(updates) => {
+                out.push(TRANSACTIONS);
+                put_bytes(updates, out);
+            }
             Self::Reply(reply) => {
                 out.push(REPLY);
                 put_bytes(reply, out);
@@ -174,6 +197,13 @@ impl<'a> Step<'a> {
             },
             UNBLOCK => Self::Unblock { waiter: waiter(body)?, reply: bytes(body)? },
             FORGET => Self::Forget { waiter: waiter(body)? },
+            REPLACE => Self::Replace {
+                db: body.try_get_u16_le().ok()?,
+                key: bytes(body)?,
+                entry: bytes(body)?,
+                is_guest: flag(body)?,
+            },
+            TRANSACTIONS => Self::Transactions(bytes(body)?),
             REPLY => Self::Reply(bytes(body)?),
             _ => return None,
         })

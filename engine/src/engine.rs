@@ -5,6 +5,7 @@ use crate::apply::digest::Digest;
 use crate::apply::repair::Stale;
 use crate::commands::random::Rng;
 use crate::config::EngineConfig;
+use crate::execute::Strays;
 use crate::migration::Migration;
 use crate::script::BusyScript;
 use crate::session::lane::{Kept, Lanes};
@@ -39,6 +40,7 @@ pub struct Engine {
     /// Where commands are evaluated on values of several shards; empty between them.
     pub(crate) scratch: Option<Box<Self>>,
     pub(crate) stale: Option<Stale>,
+    pub(crate) strays: Strays,
 }
 
 /// Counters of this replica since it started.
@@ -84,6 +86,7 @@ impl Engine {
             expiry_cycle: ExpiryCycle::default(),
             scratch: None,
             stale: None,
+            strays: Strays::default(),
         }
     }
 
@@ -290,12 +293,13 @@ impl Engine {
         self.space.memory()
             + self.lanes.memory()
             + self.space.waiters.memory()
+            + self.space.transactions.memory()
             + self.space.scripting.memory()
     }
 
-    /// The part of it that goes with clients: commands that wait, and replies that are not confirmed yet.
+    /// The part of it that goes with clients: commands that wait, transactions under way, and replies that are not confirmed yet.
     pub fn clients_memory(&self) -> usize {
-        self.lanes.kept_bytes() + self.space.waiters.memory()
+        self.lanes.kept_bytes() + self.space.waiters.memory() + self.space.transactions.memory()
     }
 
     /// The part of it that is scripts of SCRIPT LOAD, and libraries: no eviction frees it.
@@ -425,5 +429,8 @@ impl Engine {
         digest.number(self.space.level.into());
         digest.bytes(&self.cfg.limits.to_bytes());
         self.migration.digest(digest);
+        if let Some(table) = self.space.transactions.encode() {
+            digest.bytes(&table);
+        }
     }
 }

@@ -16,7 +16,9 @@ pub use holdfast_proto::level::{EXECUTE_FIRST, LEVEL_MIN};
 /// The highest format version that this build knows.
 ///
 /// 35: [`EXECUTE_FIRST`], the oldest of which entries are applied.
-pub const LEVEL: u16 = 35;
+///
+/// 36: transactions over shards. Their steps and their section of checkpoints are new; no command has changed.
+pub const LEVEL: u16 = 36;
 
 /// A log entry of a format version that this build does not apply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

@@ -20,6 +20,7 @@
 //! | `store` | Databases, slots and keys; expiry and eviction |
 //! | `memory` | What allocations cost, and a primary's limits |
 //! | [`rdb`], `checkpoint` | Redis's file format, and the whole state in it |
+//! | `cross_shard` | Locks, decisions and guests of transactions over shards |
 //! | `migration` | Moves of slots between shards |
 //! | `standalone` | A primary without a cluster, for tools and tests |
 
@@ -27,6 +28,7 @@ mod apply;
 mod checkpoint;
 mod commands;
 mod config;
+mod cross_shard;
 mod effects;
 mod engine;
 mod execute;

@@ -7,6 +7,9 @@ pub const LEVEL_MIN: u16 = 33;
 /// requests themselves, and only the bridge applies them (`platform/src/bridge.rs`).
 pub const EXECUTE_FIRST: u16 = 35;
 
+/// Shards take part in [transactions over shards](crate::transaction).
+const TRANSACTIONS: u16 = 36;
+
 /// For messages about data of a version that this build does not apply.
 pub fn describe_unknown(level: impl Into<u64>) -> String {
     let level = level.into();
@@ -24,6 +27,11 @@ pub fn needs_bridge(level: impl Into<u64>) -> bool {
 }
 
 impl crate::v1::Topology {
+    /// False during a rolling upgrade from a build that has no transactions over shards.
+    pub fn has_transactions(&self) -> bool {
+        self.level >= TRANSACTIONS.into()
+    }
+
     /// Refuses a cluster of a version below [`LEVEL_MIN`].
     pub fn check_level(&self) -> Result<(), String> {
         match (1..LEVEL_MIN.into()).contains(&self.level) {

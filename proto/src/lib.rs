@@ -5,7 +5,7 @@
 //! [`resp`] is the Redis protocol; [`command`] is the table of every Redis 7.2 command and
 //! [`parameters`] that of CONFIG's parameters; [`acl`] says what users may do, and [`internal`] who the cluster
 //! itself is to its proxies, [`networks`] where they may come from; [`placement`] says which keys share a slot by
-//! rule; [`text`] keeps any bytes as text; [`sha1`] names scripts; [`sentinel_client`] calls the sentinels' service and
+//! rule; a [`transaction`] spans shards; [`text`] keeps any bytes as text; [`sha1`] names scripts; [`sentinel_client`] calls the sentinels' service and
 //! follows the cluster's [`topology`]; [`ranges`] are sets of ids; [`rng`] makes choices from a seed;
 //! [`v1`] holds the gRPC services and messages generated from `proto/holdfast.proto`.
 
@@ -36,6 +36,7 @@ mod status;
 pub mod stranger;
 pub mod text;
 pub mod topology;
+pub mod transaction;
 
 /// gRPC services and messages (generated from `proto/holdfast.proto`).
 #[allow(clippy::all, unreachable_pub, missing_docs)]

@@ -7,8 +7,6 @@ use crate::slot::{SLOT_COUNT, Slot};
 use crate::v1;
 use std::ops::RangeInclusive;
 
-/// The error for a command whose keys are on several shards.
-pub const CROSSSLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
 /// The error for a command that was routed by a map, or by rules, which hold no more.
 pub const OUTDATED: &str = "TRYAGAIN Slots have moved; the command was not executed";
 

@@ -294,8 +294,7 @@ settings! {
     stream_node_max_bytes: usize = cluster("stream-node-max-bytes", Memory(0, BYTES_MAX), "4096");
     stream_node_max_entries: usize =
         cluster("stream-node-max-entries", Integer(0, LONG_MAX), "100");
-    /// Whether writes to several shards are refused.
-    strict_multi_key: bool = cluster("strict-multi-key", Kind::Bool, "no");
+
     /// Idle seconds before the first probe on a client's connection; 0: none.
     tcp_keepalive: u64 = cluster("tcp-keepalive", Integer(0, INT_MAX), "60");
     /// Seconds after which an idle client is disconnected; 0: never. If it is not set, the profile decides.

@@ -11,12 +11,6 @@ use crate::resp::parse_array;
 use bytes::BufMut;
 use smallvec::SmallVec;
 
-/// Of the values that are brought together for one command. Copying them keeps executors from other work.
-pub const VALUES_BYTES_MAX: usize = 32 << 20;
-/// The error beyond that.
-pub const TOO_LARGE: &str =
-    "CROSSSLOT Keys on several shards hold more than 32 MiB; give them a common hash tag";
-
 /// What a shard is to do. Except for [`Step::Evaluate`] all arguments of the command are keys, and the answer is an
 /// error or begins with their [`Version`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

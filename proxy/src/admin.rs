@@ -147,6 +147,8 @@ fn write_stats(page: &mut Page, stats: &Stats) {
         .is(stats.requests_held);
     page.counter("holdfast_proxy_requests_resent_total", "Requests sent again after a failover.")
         .is(stats.requests_resent);
+    page.counter("holdfast_proxy_cross_shard_transactions_total", "Transactions over shards.")
+        .is(stats.cross_shard_transactions);
     page.counter("holdfast_proxy_snapshot_retries_total", "Multi-shard reads that were retried.")
         .is(stats.snapshot_retries);
     page.counter(

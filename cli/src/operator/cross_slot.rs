@@ -1,4 +1,4 @@
-//! What clients have sent lately that a resharding may break, and the co-location rules that would prevent it.
+//! What clients have sent lately that a resharding may slow down, and the co-location rules that would prevent it.
 
 use crate::cluster::ClusterArgs;
 use anyhow::Context;
@@ -51,9 +51,9 @@ impl CrossSlot {
 impl std::fmt::Display for CrossSlot {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         if self.0.is_empty() {
-            return write!(f, "the proxies have seen no command lately that would be refused");
+            return write!(f, "the proxies have seen no command lately that would become slower");
         }
-        writeln!(f, "seen lately, and refused with CROSSSLOT once their keys are on two shards:")?;
+        writeln!(f, "seen lately, and slower once their keys are on two shards:")?;
         for ((db, prefix, name), count) in &self.0 {
             writeln!(f, "  {name} on {prefix}* in database {db}, {count} time(s)")?;
         }

@@ -180,7 +180,7 @@ async fn show_plan(id: u64, steps: &[String], cluster: &ClusterArgs) {
     print(cluster, steps, &[]);
     match seen {
         Ok(seen) => say!("{seen}"),
-        Err(error) => say!("it is not known which commands would be refused: {error:#}"),
+        Err(error) => say!("it is not known which commands would become slower: {error:#}"),
     }
     say!("`holdfast shard apply {id}` carries this plan out");
 }

@@ -5,7 +5,7 @@ import Redis from "ioredis";
 
 const tls = { ca: readFileSync(process.env.CA_FILE) };
 const connect = () => new Redis(process.env.REDIS_URL, { tls, maxRetriesPerRequest: 0 });
-const [waiting, running, data, done] = ["waiting", "running", "data", "done"].map((n) => `{queue}${n}`);
+const [waiting, running, data, done] = ["waiting", "running", "data", "done"].map((n) => `queue:${n}`);
 
 // A job is done when its result is written: both or neither.
 const FINISH = `

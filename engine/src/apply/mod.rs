@@ -123,13 +123,16 @@ impl Engine {
                 let freed = self.apply_answered(call, command, out);
                 self.end_wait(waiter, start, freed, out);
             }
-            Step::Delete { db, key } if self.has_db(db) => {
-                // At time 0 no key has expired, so it is removed as any other.
-                let clock = Clock { now_ms: 0, applied_ms: 0, apply: true, script: false };
-                self.space.keys(db, clock).remove(key);
+            Step::Delete { db, key } if self.has_db(db) => self.space.replace(db, key, None, false),
+            Step::Replace { db, key, entry, is_guest } if self.has_db(db) => {
+                self.replace_key(db, key, entry, is_guest);
             }
-            Step::Delete { .. } => {}
+            Step::Delete { .. } | Step::Replace { .. } => {}
             _ if self.is_stale() => {}
+            Step::Transactions(updates) => {
+                let loaded = self.space.transactions.load(updates);
+                debug_assert!(loaded.is_ok(), "a primary writes only whole updates");
+            }
             Step::CacheScript { is_loaded, body } => {
                 self.space.scripting.cache.insert(body, is_loaded);
             }

@@ -36,6 +36,9 @@ impl Engine {
             | RecordOp::Quarantine
             | RecordOp::Unblock
             | RecordOp::Exec
+            | RecordOp::Lock
+            | RecordOp::Commit
+            | RecordOp::Settle
             | RecordOp::Effects => {}
             RecordOp::SetClock => {
                 if let Some(ahead_ms) = body.first_chunk::<8>() {
@@ -91,6 +94,7 @@ impl Engine {
             self.end_waits_of(worker, out);
         }
         self.lanes.retire(workers);
+        self.space.transactions.forget_workers(|worker| self.lanes.is_retired(worker));
     }
 
     fn end_waits_of(&mut self, worker: WorkerId, out: &mut Outcomes) {

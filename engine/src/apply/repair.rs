@@ -18,7 +18,7 @@ use std::collections::BTreeSet;
 /// With more names than this, a reload is as quick as a repair.
 const NAMES_BYTES_MAX: usize = 32 << 20;
 
-/// What differs from the state that the log leads to, besides lanes, waiters, scripts and WATCH counters.
+/// What differs from the state that the log leads to, besides lanes, waiters, scripts, locks and WATCH counters.
 #[derive(Default)]
 pub(crate) struct Stale {
     /// In any database.
@@ -129,6 +129,7 @@ impl Engine {
         self.space.take_counters_of(&other.space);
         self.space.scripting.take_code_of(&mut other.space.scripting);
         self.space.waiters = std::mem::take(&mut other.space.waiters);
+        self.space.transactions = std::mem::take(&mut other.space.transactions);
         self.lanes.take_all_of(other.lanes);
         (self.time_ms, self.space.level) = (other.time_ms, other.space.level);
         self.stale = (stale.is_everything || !stale.keys.is_empty()).then_some(stale);

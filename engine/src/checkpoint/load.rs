@@ -291,6 +291,10 @@ impl<R: Read> Loader<R> {
             sections::MIGRATION => {
                 self.engine.migration = Migration::read(Section::open(value)?, &self.engine.cfg)?;
             }
+            sections::TRANSACTIONS => {
+                let table = Section::open(value)?.bytes()?;
+                self.engine.space.transactions.load(&table).map_err(|_| LoadError::Section)?;
+            }
             sections::LANES => {
                 let (slot, lanes) = Section::open(value)?.lanes()?;
                 self.loaded.lanes += lanes.len() as u64;

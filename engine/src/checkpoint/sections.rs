@@ -34,6 +34,8 @@ pub(super) const FUNCTIONS: &[u8] = b"holdfast-functions";
 pub(super) const WAITERS: &[u8] = b"holdfast-waiters";
 /// Which slots are owned, frozen and staged, once the shard has taken part in a move.
 pub(super) const MIGRATION: &[u8] = b"holdfast-migration";
+/// Locks and decisions of transactions over shards, if there are any: encoded `Updates` of `transaction.proto`.
+pub(super) const TRANSACTIONS: &[u8] = b"holdfast-transactions";
 /// The lanes of one slot.
 pub(super) const LANES: &[u8] = b"holdfast-lanes";
 /// Database, slot, and about how many keys it has: only a hint.
@@ -112,6 +114,9 @@ pub(super) fn write_head(engine: &Engine, out: &mut Vec<u8>) {
     libraries.write(out);
     if !engine.migration.is_unused() {
         section(MIGRATION, out, |out| engine.migration.write(out));
+    }
+    if let Some(table) = engine.space.transactions.encode() {
+        section(TRANSACTIONS, out, |out| plain_string(&table, out));
     }
     section(WAITERS, out, |out| {
         length(engine.space.waiters.len() as u64, out);

@@ -29,8 +29,10 @@ fn in_range(ctx: &Ctx<'_>, db: i64) -> Result<u16, CommandError> {
 }
 
 fn dbsize(ctx: &mut Ctx<'_>, _args: &[&[u8]]) -> CommandResult {
-    let db = usize::from(ctx.keys.db());
-    let count = ctx.keys.space().dbs[db].key_count();
+    let db = ctx.keys.db();
+    let space = ctx.keys.space();
+    let elsewhere = space.scope.as_ref().map_or(0, |scope| scope.other_keys(db));
+    let count = space.dbs[usize::from(db)].key_count() + elsewhere;
     ctx.reply.int(count as i64);
     Ok(())
 }

@@ -81,7 +81,7 @@ mod pubsub;
 pub(crate) mod random;
 pub(crate) mod scan;
 mod set;
-mod sort;
+pub(crate) mod sort;
 mod stream;
 mod string;
 mod zset;

@@ -325,13 +325,7 @@ fn lookup<'a>(
     if pattern == b"#" {
         return Some(Item::of(element));
     }
-    let star = pattern.iter().position(|&byte| byte == b'*')?;
-    let (prefix, rest) = (&pattern[..star], &pattern[star + 1..]);
-    let arrow = rest.windows(2).position(|pair| pair == b"->").filter(|at| at + 2 < rest.len());
-    let (postfix, field) = match arrow {
-        Some(at) => (&rest[..at], Some(&rest[at + 2..])),
-        None => (rest, None),
-    };
+    let (prefix, postfix, field) = split_pattern(pattern)?;
     let key = [prefix, element, postfix].concat();
     if let Some(field) = field {
         /// So many fields are passed for nothing.
@@ -351,6 +345,17 @@ fn lookup<'a>(
         ValueRef::Str(bytes) => Some(Item::of(bytes)),
         _ => None,
     }
+}
+
+/// What stands before and behind the `*` of a pattern in the name of a key, and the field behind `->`.
+pub(crate) type Pattern<'a> = (&'a [u8], &'a [u8], Option<&'a [u8]>);
+
+/// `None`: it stands for no key.
+pub(crate) fn split_pattern(pattern: &[u8]) -> Option<Pattern<'_>> {
+    let star = pattern.iter().position(|&byte| byte == b'*')?;
+    let (prefix, rest) = (&pattern[..star], &pattern[star + 1..]);
+    let arrow = rest.windows(2).position(|pair| pair == b"->").filter(|at| at + 2 < rest.len());
+    Some(arrow.map_or((prefix, rest, None), |at| (prefix, &rest[..at], Some(&rest[at + 2..]))))
 }
 
 fn reply<'a>(

@@ -8,7 +8,7 @@ use crate::session::blocking::WaiterName;
 use crate::session::lane::Admission;
 use crate::session::outcome::Outcomes;
 use crate::session::reply::Reply;
-use holdfast_proto::frame::{AnswerStatus, RecordHeader, RecordOp};
+use holdfast_proto::frame::{AnswerStatus, RecordHeader, RecordOp, flags};
 use holdfast_proto::resp::parse_array;
 use smallvec::SmallVec;
 
@@ -35,7 +35,10 @@ impl Engine {
         if !begins_lane && !self.admit(header, out) {
             return None;
         }
-        let Some(body) = self.migration.pass(header, body) else {
+        let is_free = |body: &&[u8]| {
+            header.flags & flags::REFUSED != 0 || !self.is_write_locked(header.op, header.db, body)
+        };
+        let Some(body) = self.migration.pass(header, body).filter(is_free) else {
             out.finish(header.worker, header.tag, AnswerStatus::Moving, out.buf.len());
             return None;
         };

@@ -5,16 +5,21 @@
 //!
 //! In the order of a request's way: `admission` decides whether it is executed now; this file runs a command, `transaction`
 //! several, and `waiters` the blocked ones that it has woken. Meanwhile `recorder` writes the effects, and `changes` notes which
-//! keys are dirty. `reads` and `snapshot_read` go past the log.
+//! keys are dirty. `reads` and `snapshot_read` go past the log. `participant` and `home` are the rounds of transactions over
+//! shards, `locks` keeps other requests out of those, and `stray` finds the scripts that have to become one.
 //!
 //! This is on the path of every write: no allocation per request, and no copy of a batch of plain writes.
 
 mod admission;
 mod changes;
+mod home;
+mod locks;
+mod participant;
 mod reads;
 mod recorder;
 mod request_kinds;
 mod snapshot_read;
+mod stray;
 mod transaction;
 mod waiters;
 
@@ -32,6 +37,7 @@ pub(crate) use changes::{Changes, Position, Uncommitted};
 pub use reads::ReadOutcome;
 pub(crate) use recorder::{Recorder, Verdict, run_recorded};
 pub use request_kinds::{may_run_script, reads_by_script, visit_loaded_code};
+pub(crate) use stray::Strays;
 
 use crate::Engine;
 use crate::checkpoint::sections::write_waiter;
@@ -46,6 +52,7 @@ use crate::session::reply::Reply;
 use crate::store::hash;
 use crate::store::{Clock, Keyspace};
 use bytes::Bytes;
+use holdfast_proto::command::Plan;
 use holdfast_proto::frame::{
     AnswerStatus, BATCH_HEADER_LEN, BatchHeader, OUT_OF_ROOM, RECORD_HEADER_LEN, RecordHeader,
     RecordOp, flags, is_durable, make_durable,
@@ -53,6 +60,7 @@ use holdfast_proto::frame::{
 use holdfast_proto::ids::WorkerId;
 use holdfast_proto::resp::parse_array;
 use holdfast_proto::slot::Slot;
+use holdfast_proto::transaction::split_peek;
 use smallvec::SmallVec;
 use std::ops::Range;
 
@@ -109,6 +117,8 @@ struct Place {
     db: u16,
     resp3: bool,
     in_exec: bool,
+    /// The statistics count it as a command of a transaction. Otherwise its proxy has counted it.
+    is_counted: bool,
     /// The primary had no room left for commands that need memory.
     out_of_memory: bool,
     /// The primary had too few replicas for commands that write.
@@ -311,6 +321,7 @@ impl Engine {
             db: header.db,
             resp3: header.flags & flags::RESP3 != 0,
             in_exec: false,
+            is_counted: true,
             out_of_memory: execution.is_out_of_memory
                 || header.flags & flags::OUT_OF_MEMORY != 0
                 || !self.has_room_for(header, body),
@@ -344,12 +355,17 @@ impl Engine {
             }
         } else if header.op == RecordOp::Exec {
             self.execute_transaction(place, body, &mut out.buf);
+        } else if header.op.is_round() {
+            self.execute_round(place, header, body, &mut out.buf);
         } else if header.op == RecordOp::Unblock {
             let has_waited = self.unblock(slot, worker, body, out);
             start = out.buf.len();
             Reply::new(&mut out.buf, false).flag(has_waited);
         } else {
             Reply::new(&mut out.buf, false).error("ERR only a shard may send this record");
+        }
+        if self.space.undo.is_some() {
+            self.undo_if_strayed(&mut out.buf, start);
         }
         self.holding.end_reply(&mut out.buf, start);
         let recorder = &mut self.space.recorder;
@@ -407,6 +423,9 @@ impl Engine {
             reply.error("ERR Protocol error: malformed request");
             return (Logged::AsEffects, None);
         }
+        if let (true, args) = split_peek(&args) {
+            return (Logged::AsEffects, self.peek(place.db, args, reply));
+        }
         let args = self.space.scripting.prepare(&args);
         let Some(command) = self.find_command(args, &mut reply) else {
             // It may be a request for a checkpoint, which the node of every replica is to see.
@@ -415,6 +434,9 @@ impl Engine {
         if let Some(text) = self.refusal(place, args) {
             reply.error(text);
             return (Logged::AsEffects, None);
+        }
+        if self.space.scripting.own_slots && command.spec.plan == Plan::Script {
+            self.expect_stray(args.get(1).copied().unwrap_or_default());
         }
         let (verdict, blocked) = self.call(place, command, args, reply);
         let is_plain = !command.is_scripting
@@ -465,9 +487,14 @@ impl Engine {
     ) -> Option<BlockRequest> {
         let (mut args, start) = (SmallVec::new(), out.len());
         parse_array(&waiter.command, &mut args).expect("it has been parsed before");
-        let args = self.space.scripting.prepare(&args);
-        let command = commands::lookup(args[0], self.space.level).expect("it has run before");
-        let (verdict, blocked) = self.call(place, command, args, Reply::new(out, place.resp3));
+        let (is_peek, args) = split_peek(self.space.scripting.prepare(&args));
+        let (command, reply) =
+            (commands::lookup(args[0], self.space.level), Reply::new(out, place.resp3));
+        let (verdict, blocked) = match is_peek {
+            // Replicas are given its reply.
+            true => (Verdict::Refused, self.peek(place.db, args, reply)),
+            false => self.call(place, command.expect("it has run before"), args, reply),
+        };
         let (recorder, call) = (&mut self.space.recorder, place.call());
         match (verdict, &blocked) {
             (Verdict::Changed, Some(_)) => recorder.push_call(call, args),
@@ -532,7 +559,7 @@ impl Engine {
         };
         self.holding.skipped += ctx.reply.skipped();
         let (has_failed, blocked) = (ctx.reply.is_error(), ctx.blocked);
-        if place.in_exec {
+        if place.in_exec && place.is_counted {
             self.space.effects.count_nested(command.spec.index, has_failed);
             self.space.effects.read(command.spec, args);
         }

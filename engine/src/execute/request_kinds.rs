@@ -5,12 +5,14 @@ use crate::commands::is_option;
 use crate::script::lengths_in_dump;
 use holdfast_proto::acl;
 use holdfast_proto::frame::RecordOp;
+use holdfast_proto::migration::unstamp;
 use holdfast_proto::resp::parse_array;
+use holdfast_proto::transaction::{self, Commit, Lock};
 use smallvec::SmallVec;
 
 /// Scripts, and transactions, which may have some.
 pub fn may_run_script(op: RecordOp, body: &[u8]) -> bool {
-    op == RecordOp::Exec
+    matches!(op, RecordOp::Exec | RecordOp::Commit)
         || op == RecordOp::Command && is_one_of(body, &["eval", "evalsha", "fcall"])
 }
 
@@ -34,8 +36,17 @@ pub fn visit_loaded_code(op: RecordOp, body: &[u8], mut visit: impl FnMut(&[u8],
     let mut args = SmallVec::new();
     match op {
         RecordOp::Command if parse_array(body, &mut args).is_ok() => of_command(&args),
-        RecordOp::Exec => {
-            let exec = ExecBody::parse(body);
+        RecordOp::Exec | RecordOp::Lock | RecordOp::Commit => {
+            let inner = match op {
+                RecordOp::Lock => {
+                    transaction::decode::<Lock>(unstamp(body).0).map(|it| it.commands)
+                }
+                RecordOp::Commit => {
+                    transaction::decode::<Commit>(unstamp(body).0).map(|it| it.commands)
+                }
+                _ => None,
+            };
+            let exec = ExecBody::parse(inner.as_deref().unwrap_or(body));
             exec.iter().flat_map(|exec| &exec.commands).for_each(|args| of_command(args));
         }
         _ => {}

@@ -7,7 +7,8 @@ use crate::store::{Clock, Keys};
 use crate::{Engine, ReadOutcome};
 use holdfast_proto::frame::ReadOp;
 use holdfast_proto::resp::{encode, parse_array};
-use holdfast_proto::snapshot_read::{Question, Step, TOO_LARGE, VALUES_BYTES_MAX, Version};
+use holdfast_proto::snapshot_read::{Question, Step, Version};
+use holdfast_proto::transaction::{TOO_LARGE, VALUES_BYTES_MAX};
 use smallvec::SmallVec;
 
 const MALFORMED: &str = "ERR Protocol error: malformed request";

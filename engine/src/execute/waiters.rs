@@ -2,17 +2,20 @@
 
 use super::Place;
 use crate::Engine;
+use crate::commands::is_option;
 use crate::effects::Step;
-use crate::session::blocking::{BlockKind, WaitedKey, Waiter, WaiterName};
+use crate::session::blocking::{BlockKind, BlockRequest, WaitedKey, Waiter, WaiterName};
 use crate::session::outcome::Outcomes;
 use crate::session::reply::Reply;
 use crate::store::Clock;
 use crate::store::entry::Entry;
 use crate::types::ValueRef;
+use crate::types::num::LongDouble;
 use crate::types::stream::group::Groups;
 use holdfast_proto::frame::{AnswerStatus, UnblockReason};
 use holdfast_proto::ids::WorkerId;
 use holdfast_proto::slot::Slot;
+use holdfast_proto::transaction::PEEK;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Of the record whose changes waiters are served with.
@@ -32,6 +35,11 @@ const BYTES_PER_LOOK: usize = 32;
 /// Once a batch has replies of this length, waiters are left over: any number of them may read one long entry.
 const REPLY_BYTES_ENOUGH: usize = 32 << 20;
 
+/// After a waiter of a proxy was woken for an element, those behind it leave that alone for so long.
+const PROMISED_MS: u64 = 50;
+/// A waiter with a locked key is looked at again after so long.
+const LOCKED_MS: u64 = 2;
+
 /// Which waits a value can end.
 fn kind_of(value: ValueRef<'_>) -> Option<BlockKind> {
     match value {
@@ -40,6 +48,10 @@ fn kind_of(value: ValueRef<'_>) -> Option<BlockKind> {
         ValueRef::Stream(_) => Some(BlockKind::Stream),
         _ => None,
     }
+}
+
+fn is_peek(waiter: &Waiter) -> bool {
+    waiter.command.strip_prefix(b"*4\r\n$5\r\n").is_some_and(|rest| rest.starts_with(PEEK))
 }
 
 impl Engine {
@@ -191,8 +203,14 @@ impl Engine {
         position: &mut u32,
         out: &mut Outcomes,
     ) {
-        let (mut kind, mut looked_at) = (None, None);
+        let (mut kind, mut looked_at, mut promised) = (None, None, 0);
         for order in self.space.waiters.waiting_for(place) {
+            let len = || self.space.entry(place.0, &place.1)?.value().aggregate_len();
+            if promised > 0 && len().is_some_and(|len| len <= promised) {
+                self.put_off(order, PROMISED_MS);
+                continue;
+            }
+            let is_peek = self.space.waiters.get(order).is_some_and(is_peek);
             // Only a waiter that has run can have changed it.
             if looked_at.replace(*position) != Some(*position) {
                 kind = self.kind_of(place);
@@ -200,7 +218,37 @@ impl Engine {
             if !in_vain.contains(&order) && self.serve(order, kind, turn, position, out) {
                 in_vain.insert(order);
             }
+            promised += usize::from(is_peek && self.space.waiters.get(order).is_none());
         }
+    }
+
+    /// Has a waiter looked at again after so long, at the latest.
+    fn put_off(&mut self, order: u64, ms: u64) {
+        let at_ms = self.time_ms + ms;
+        let is_later = |waiter: &Waiter| waiter.request.look_again_ms.is_none_or(|at| at > at_ms);
+        if self.space.waiters.get(order).is_some_and(is_later) {
+            self.space.waiters.set_look_again(order, Some(at_ms));
+        }
+    }
+
+    /// See [`PEEK`]. `Some`: it waits.
+    pub(super) fn peek(
+        &mut self,
+        db: u16,
+        args: &[&[u8]],
+        mut reply: Reply<'_>,
+    ) -> Option<BlockRequest> {
+        let kind = if is_option(args[0], "BLPOP") { BlockKind::List } else { BlockKind::ZSet };
+        let place: WaitedKey = (db, args[1].into());
+        if self.kind_of(&place) == Some(kind) {
+            reply.ok();
+            return None;
+        }
+        let seconds = LongDouble::parse(args[2]).map_or(0.0, LongDouble::to_f64);
+        let ms = Some((seconds * 1000.0).ceil() as u64).filter(|ms| *ms > 0);
+        let deadline_ms = ms.map(|ms| self.time_ms.saturating_add(ms));
+        let keys = [place.1].into_iter().collect();
+        Some(BlockRequest { keys, deadline_ms, kind, look_again_ms: None, command: None })
     }
 
     fn serve_by_any_key(
@@ -244,6 +292,11 @@ impl Engine {
         if waiter.suspended || (Some(wanted) != kind && wanted != BlockKind::StreamGroup) {
             return false;
         }
+        if self.space.transactions.has_locks() && self.is_command_locked(waiter.db, &waiter.command)
+        {
+            self.put_off(order, LOCKED_MS);
+            return true;
+        }
         // It would take its element, and its reply might not be held.
         let is_late = turn.looks > LOOKS_MAX;
         if is_late || turn.replied.max(out.buf.len()) >= REPLY_BYTES_ENOUGH {
@@ -257,6 +310,7 @@ impl Engine {
             db: waiter.db,
             resp3: waiter.resp3,
             in_exec: false,
+            is_counted: true,
             out_of_memory: false,
             no_replicas: false,
             seed: turn.seed,

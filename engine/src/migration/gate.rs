@@ -14,6 +14,8 @@ use smallvec::SmallVec;
 pub enum Gate {
     /// It may be executed.
     Open,
+    /// Not before a transaction over shards has ended.
+    Locked,
     /// Not before the move under way is settled.
     Later,
     /// Its proxy's map is outdated.
@@ -49,7 +51,9 @@ impl Engine {
                 self.migration.gate_of_keys(epoch, || false)
             }
         };
-        keys.max(self.gate_of_slot(read.slot))
+        let locks =
+            if self.is_read_locked(read.op, read.db, body) { Gate::Locked } else { Gate::Open };
+        keys.max(locks).max(self.gate_of_slot(read.slot))
     }
 
     pub(crate) fn has_frozen_slots(&self) -> bool {
@@ -71,7 +75,8 @@ impl Migration {
     #[inline]
     pub(crate) fn pass<'a>(&self, header: &RecordHeader, body: &'a [u8]) -> Option<&'a [u8]> {
         let is_command = header.op == RecordOp::Command;
-        if !(is_command || header.op == RecordOp::Exec) || header.flags & flags::REFUSED != 0 {
+        let is_stamped = is_command || header.op == RecordOp::Exec || header.op.is_round();
+        if !is_stamped || header.flags & flags::REFUSED != 0 {
             return Some(body);
         }
         let (body, epoch) = unstamp(body);

@@ -103,8 +103,10 @@ impl Engine {
         if clock_ms.abs_diff(piece.clock_ms) > CLOCKS_APART_MAX_MS {
             return Err(MoveError::Clocks);
         }
-        // A key that the source has shown as expired must not come back.
-        if piece.last && clock_ms < piece.frozen_ms {
+        // A key that the source has shown as expired must not come back. Nor may a flush that the source has done
+        // meet the keys that were written there since.
+        if piece.last && (clock_ms < piece.frozen_ms || self.space.transactions.locks_everything())
+        {
             return Err(MoveError::Early);
         }
         let of = Move::of(step);

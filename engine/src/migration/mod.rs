@@ -20,6 +20,7 @@ mod weigh_tests;
 
 pub(crate) use export::{Change, Export};
 pub use gate::Gate;
+pub(crate) use stream::{decode_key, encode_key};
 
 use crate::session::blocking::Waiter;
 use crate::store::{Db, Keyspace};
@@ -41,7 +42,7 @@ pub enum MoveError {
     #[error("the clocks of the two shards disagree")]
     Clocks,
     /// The same step will do in a moment.
-    #[error("the target's time has not reached the source's yet")]
+    #[error("the target's time has not reached the source's yet, or a transaction has yet to end")]
     Early,
 }
 

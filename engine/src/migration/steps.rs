@@ -8,7 +8,7 @@ use crate::session::reply::Reply;
 use crate::store::table::Keyed;
 use holdfast_proto::command;
 use holdfast_proto::frame::AnswerStatus;
-use holdfast_proto::migration::{CROSSSLOT, OUTDATED, SlotSet};
+use holdfast_proto::migration::{OUTDATED, SlotSet};
 use holdfast_proto::resp::parse_array;
 use holdfast_proto::v1;
 use holdfast_proto::v1::move_step::Action;
@@ -32,21 +32,17 @@ impl Engine {
         if let Some(frozen) = &self.migration.frozen {
             return if frozen.of == of { Ok(()) } else { Err(MoveError::Stale) };
         }
+        if !self.space.transactions.lets_go(|slot| of.contains(slot), self.time_ms) {
+            return Err(MoveError::Early);
+        }
         let concerned =
             self.space.waiters.remove_where(|waiter| leaving(waiter, &selection).contains(&true));
         let (torn, waiters): (Vec<_>, _) =
             concerned.into_iter().partition(|waiter| leaving(waiter, &selection).contains(&false));
         for waiter in torn {
-            // As the command would be answered if it came after the move. But its keys may stay together: its lane is
-            // elsewhere only because the rules have changed while it waited.
-            let has_parted =
-                leaving(&waiter, &selection)[1..].windows(2).any(|pair| pair[0] != pair[1]);
+            // Its proxy routes it again.
             let start = out.buf.len();
-            Reply::new(&mut out.buf, waiter.resp3).error(if has_parted {
-                CROSSSLOT
-            } else {
-                OUTDATED
-            });
+            Reply::new(&mut out.buf, waiter.resp3).error(OUTDATED);
             self.answer_waiter(&waiter, start, 0, out);
         }
         // The target does not know who tracks these keys.

@@ -14,6 +14,7 @@ use crate::store::entry::{Deadline, Entry};
 use crate::store::evict::Access;
 use crate::store::table::Keyed;
 use crate::types::Packing;
+use bytes::Bytes;
 use holdfast_proto::slot::Slot;
 
 const KEY: u8 = 1;
@@ -139,6 +140,21 @@ impl Writer {
             libraries.iter().for_each(|(_, library)| plain_string(&library.code, out));
             write_registered(libraries, out);
         });
+    }
+}
+
+/// One key as an item, for a transaction over shards.
+pub(crate) fn encode_key(db: u16, entry: &Entry, clock_ahead_ms: i64) -> Bytes {
+    let mut writer = Writer::new(clock_ahead_ms);
+    writer.key(db, entry);
+    writer.bytes.into()
+}
+
+/// See [`encode_key`].
+pub(crate) fn decode_key(bytes: &[u8], cfg: &EngineConfig, clock_ahead_ms: i64) -> Option<Entry> {
+    match read(bytes, cfg, clock_ahead_ms).ok()?? {
+        (Item::Key(_, entry), _) => Some(entry),
+        _ => None,
     }
 }
 

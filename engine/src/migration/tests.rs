@@ -301,7 +301,7 @@ fn a_target_whose_clock_is_behind_seals_later_or_never() {
 fn waiters_keep_their_order_and_those_with_keys_on_both_sides_are_told() {
     let mut pair = Pair::with(&["BRPOP {m}l 0", "BLMOVE {s} {m}l LEFT LEFT 0", "BLPOP {m}l 0"]);
     pair.seal().unwrap();
-    assert!(pair.source.answers().starts_with("-CROSSSLOT"));
+    assert!(pair.source.answers().starts_with("-TRYAGAIN"));
     pair.commit();
     assert_eq!(pair.target.run("RPUSH {m}l a b"), ":2, *2 $4 {m}l $1 b, *2 $4 {m}l $1 a");
     assert_eq!(pair.source.run("RPUSH {s} a"), ":1");

@@ -8,6 +8,7 @@ use super::shebang::Flags;
 use crate::commands::random::Rng;
 use crate::commands::{self, Ctx, Registered};
 use crate::config::EngineLimits;
+use crate::cross_shard::{Entrance, Touched};
 use crate::effects::Call;
 use crate::execute::NO_REPLICAS;
 use crate::execute::{Verdict, run_recorded};
@@ -20,6 +21,7 @@ use holdfast_proto::frame::push::Denied;
 use holdfast_proto::placement::Placement;
 use holdfast_proto::resp::encode;
 use holdfast_proto::slot::Slot;
+use holdfast_proto::transaction::{STRAYED, is_about_all_keys};
 use smallvec::SmallVec;
 use std::sync::Arc;
 
@@ -217,35 +219,33 @@ impl<'a> Host<'a> {
         {
             return Err(CallError::Refused(OUT_OF_MEMORY.into()));
         }
-        if let Some(slots) = &self.slots {
-            if spec.name == "swapdb" {
-                return Err(refused("SWAPDB is not allowed from scripts with several shards"));
-            }
-            let keys = table::keys(spec, args);
-            let keys = keys.iter().flat_map(|keys| keys.iter());
-            let named = keys.map(|position| (self.db, args[position.index as usize]));
-            let is_own = |(db, key)| slots.binary_search(&self.slot_of(db, key)).is_ok();
-            if !named.chain(key_in_other_database(spec, args)).all(is_own)
-                || self.sorts_by_other_slots(slots, spec, args)
-            {
-                return Err(refused(
-                    "Script attempted to access a non local key in a cluster node",
-                ));
+        match self.space.enter(self.db, spec, args) {
+            Some(Entrance::Open) => Ok(spec),
+            Some(Entrance::Refused(text)) => Err(CallError::Refused(text.into())),
+            None if self.keeps_to_its_slots(spec, args) => Ok(spec),
+            None | Some(Entrance::Closed) => {
+                self.space.note_stray();
+                Err(CallError::Stop(Stop::Refused(STRAYED)))
             }
         }
-        Ok(spec)
     }
 
-    fn sorts_by_other_slots(&self, slots: &[Slot], spec: &CommandSpec, args: &[&[u8]]) -> bool {
-        let is_own = |pattern: &[u8]| {
-            let slot = match &self.rules {
-                Some(rules) => rules.slot_of_pattern(self.db, pattern),
-                None => Slot::of_pattern(pattern),
-            };
-            !pattern.contains(&b'*') || slot.is_some_and(|slot| slots.binary_search(&slot).is_ok())
+    /// Whether a command touches only keys that are surely this shard's, and that no transaction has locked.
+    fn keeps_to_its_slots(&self, spec: &CommandSpec, args: &[&[u8]]) -> bool {
+        let Some(slots) = &self.slots else { return true };
+        let is_own =
+            |(db, key, _): &Touched<'_>| slots.binary_search(&self.slot_of(*db, key)).is_ok();
+        let has_all_keys = || {
+            let of_database = self.rules.as_ref().and_then(|rules| rules.slot_of_database(self.db));
+            !matches!(spec.name, "flushall" | "swapdb")
+                && of_database.is_some_and(|it| slots.contains(&it))
         };
-        matches!(spec.name, "sort" | "sort_ro")
-            && !table::sort_options(args).all(|(_, pattern)| is_own(pattern))
+        (!is_about_all_keys(spec) || has_all_keys())
+            && self
+                .space
+                .touched_by(self.db, spec, args)
+                .is_some_and(|keys| keys.iter().all(is_own))
+            && !self.space.is_locked(self.db, spec, args)
     }
 
     fn slot_of(&self, db: u16, key: &[u8]) -> Slot {
@@ -282,18 +282,6 @@ impl<'a> Host<'a> {
 /// Whether others may see a difference after it.
 fn may_change(spec: &CommandSpec) -> bool {
     spec.is_write() || matches!(spec.name, "publish" | "spublish" | "pfcount")
-}
-
-/// What MOVE and COPY write: by a rule that database may be on another shard.
-fn key_in_other_database<'a>(spec: &CommandSpec, args: &[&'a [u8]]) -> Option<(u16, &'a [u8])> {
-    let (db, key) = match spec.name {
-        "move" => (args[2], args[1]),
-        "copy" => {
-            (args[3..].windows(2).rfind(|pair| commands::is_option(pair[0], "DB"))?[1], args[2])
-        }
-        _ => return None,
-    };
-    Some((crate::types::num::parse_i64(db)?.try_into().ok()?, key))
 }
 
 #[cold]

@@ -17,6 +17,7 @@ pub(crate) mod hash;
 pub(crate) mod lookahead;
 mod lookups;
 pub(crate) mod table;
+mod undo;
 mod versions;
 mod view;
 mod watches;
@@ -32,6 +33,7 @@ use self::by_slot::BySlot;
 use crate::checkpoint::Checkpoint;
 use crate::commands::hyperloglog::Cardinalities;
 use crate::commands::random::Rng;
+use crate::cross_shard::{self, Scope};
 use crate::execute::{Recorder, Uncommitted};
 use crate::level;
 use crate::memory::allocated;
@@ -50,6 +52,7 @@ use std::cell::Cell;
 
 pub use fields::DueFields;
 pub(crate) use fields::{DatedKeys, LiveHash};
+pub(crate) use undo::Undo;
 pub(crate) use versions::WATCH_COUNTERS;
 pub(crate) use view::{Clock, Keys, NewExpiry};
 
@@ -72,6 +75,11 @@ pub(crate) struct Keyspace {
     pub(crate) recorder: Recorder,
     pub(crate) uncommitted: Uncommitted,
     pub(crate) server: Option<std::sync::Arc<dyn crate::Server>>,
+    pub(crate) transactions: cross_shard::Table,
+    /// Of the transaction over shards that is being executed.
+    pub(crate) scope: Option<Box<Scope>>,
+    /// Of the present request, if it may have to be taken back.
+    pub(crate) undo: Option<Box<Undo>>,
     /// Commands that wait for keys.
     pub(crate) waiters: Waiters,
     /// Scripts, functions and what runs them.
@@ -156,6 +164,9 @@ impl Keyspace {
             recorder: Recorder::default(),
             uncommitted: Uncommitted::default(),
             server: None,
+            transactions: Default::default(),
+            scope: None,
+            undo: None,
             waiters: Waiters::default(),
             scripting: Scripting::default(),
             garbage: Vec::new(),
@@ -293,8 +304,19 @@ impl Keyspace {
     #[inline]
     fn note_change(&mut self, db: u16, key: &[u8], change: Change) {
         self.recorder.note_key(db, key, matches!(change, Change::Removed));
+        if self.undo.is_some() {
+            self.keep_for_undo(db, key);
+        }
         if let Some(export) = &mut self.export {
             export.note(db, &self.dbs[usize::from(db)], key, change);
+        }
+    }
+
+    /// Before a change that keys cannot name.
+    fn note_everything(&mut self) {
+        self.recorder.note_everything();
+        if let Some(undo) = &mut self.undo {
+            undo.give_up();
         }
     }
 
@@ -477,7 +499,7 @@ impl Keyspace {
 
     /// Empties a database. Its memory counts as free at once; freeing it takes its time.
     pub(crate) fn flush(&mut self, db: u16) {
-        self.recorder.note_everything();
+        self.note_everything();
         self.touch_watched_keys([db; 2]);
         self.export.take_if(|export| !export.note_flush(db, &self.dbs[usize::from(db)]));
         if let Some(checkpoint) = &mut self.checkpoint {
@@ -534,7 +556,7 @@ impl Keyspace {
 
     /// Two databases trade their contents. Signalling that is the caller's part.
     pub(crate) fn swap(&mut self, a: u16, b: u16) {
-        self.recorder.note_everything();
+        self.note_everything();
         self.touch_watched_keys([a, b]);
         self.export = None;
         if let Some(checkpoint) = &mut self.checkpoint {

@@ -63,6 +63,21 @@ impl Keyspace {
         let second = &mut self.versions[counters.second()];
         *second = second.wrapping_add(1);
         self.watches.remove(counters.0);
+        if let Some(undo) = &mut self.undo {
+            undo.note_count(counters.0);
+        }
+    }
+
+    /// Takes back one change of the key with this number.
+    pub(super) fn uncount_change(&mut self, key: u32) {
+        for at in [Counters(key).first(), Counters(key).second()] {
+            self.versions[at] = self.versions[at].wrapping_sub(1);
+        }
+    }
+
+    /// A hash of database and key: the [`Watch::index`] of the key, by which it is locked too.
+    pub(crate) fn key_number(&self, db: u16, key: &[u8]) -> u32 {
+        Counters::of(db, hash::hash(self.seed, key)).0
     }
 
     /// A number that changes whenever the key does, and with some others.

@@ -83,6 +83,7 @@ fn the_slots_of_a_scripts_keys_are_found_by_the_rules_that_come_with_it() {
         may("bull:l", &["sort bull:l by none get # get bull:*"])
             && may("{t}l", &["sort {t}l by {t}*"])
     );
+    assert!(may("{t}l", &["rpush {t}l 1"]));
     assert!(!may("{t}l", &["sort {t}l by *"]) && !may("{t}l", &["sort_ro {t}l get bull:{t}*"]));
 }
 

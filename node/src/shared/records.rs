@@ -7,9 +7,9 @@ use holdfast_memory::pool::Reservation;
 use holdfast_platform::clock;
 use holdfast_proto::frame::{
     AnswerStatus, BATCH_HEADER_LEN, FrameError, RECORD_FLAGS_AT, RECORD_HEADER_LEN, RecordHeader,
-    RecordOp, flags,
+    flags,
 };
-use holdfast_proto::ids::{ShardId, WorkerId};
+use holdfast_proto::ids::ShardId;
 use std::time::{Duration, Instant};
 
 pub(crate) use holdfast_engine::InternalRecord;
@@ -100,13 +100,8 @@ pub(crate) fn refused(
 
 /// `None`: it is no client's command, and is not refused.
 fn refusal_for_room(header: RecordHeader) -> Option<RecordHeader> {
-    let is_command = matches!(header.op, RecordOp::Command | RecordOp::Exec);
     let flags = header.flags | flags::REFUSED;
-    (is_command && header.worker != WorkerId::SHARD).then_some(RecordHeader {
-        flags,
-        body_len: 0,
-        ..header
-    })
+    header.is_command().then_some(RecordHeader { flags, body_len: 0, ..header })
 }
 
 /// A log entry with all that can be [`refused`] in it so.

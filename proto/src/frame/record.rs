@@ -58,9 +58,24 @@ pub enum RecordOp {
     /// A request ended the primary that executed it, and the next is to refuse it. Body: `id: u64`, a hash of its lane
     /// and seq. Worker 0.
     Quarantine = 15,
+    /// The rounds of a transaction over shards. Their bodies are the messages of these names in [`crate::transaction`], and
+    /// they are logged as effects.
+    Lock = 16,
+    Commit = 17,
+    Settle = 18,
 }
 
 impl RecordOp {
+    /// Whether it is a round of a transaction over shards.
+    pub fn is_round(self) -> bool {
+        matches!(self, Self::Lock | Self::Commit | Self::Settle)
+    }
+
+    /// Whether it brings a client's commands, and so may be refused or deferred for want of room.
+    pub fn has_commands(self) -> bool {
+        matches!(self, Self::Command | Self::Exec | Self::Lock | Self::Commit)
+    }
+
     pub const fn from_u8(value: u8) -> Option<Self> {
         Some(match value {
             0 => Self::Command,
@@ -79,6 +94,9 @@ impl RecordOp {
             13 => Self::MoveSlots,
             14 => Self::Effects,
             15 => Self::Quarantine,
+            16 => Self::Lock,
+            17 => Self::Commit,
+            18 => Self::Settle,
             _ => return None,
         })
     }
@@ -185,6 +203,10 @@ pub const BUSY_SCRIPT: &str =
 pub const BUSY_FUNCTION: &str =
     "BUSY Redis is busy running a script. You can only call FUNCTION KILL or SHUTDOWN NOSAVE.";
 
+/// The error for a request that is not tried again.
+pub const POISONED: &str =
+    "ERR This command was not executed: it ended the processes that tried to";
+
 /// What a client is told when the disks are full: Redis's words for it.
 pub const OUT_OF_ROOM: &str = "MISCONF Errors writing to the AOF file: No space left on device";
 
@@ -192,7 +214,7 @@ impl RecordHeader {
     /// Whether it is a client's command or transaction.
     #[inline]
     pub fn is_command(&self) -> bool {
-        self.worker != WorkerId::SHARD && matches!(self.op, RecordOp::Command | RecordOp::Exec)
+        self.worker != WorkerId::SHARD && self.op.has_commands()
     }
 
     pub fn encode(&self, out: &mut impl BufMut) {

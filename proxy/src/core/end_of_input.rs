@@ -39,18 +39,17 @@ impl WorkerCore {
     pub(super) fn close_if_finished(&mut self, index: ClientIndex) {
         let Some(client) = self.clients.get_mut(index).filter(|it| it.input_ended) else { return };
         let unanswered = match (client.stall, client.blocked) {
-            (Stall::Reply(reply), Some(handle)) if self.upstream.is_waiting(handle) => {
-                self.upstream.abandon_blocked(handle);
-                Some(reply)
-            }
+            (Stall::Reply(reply), Some(handle)) if self.upstream.is_waiting(handle) => Some(reply),
             // It may find an element without waiting. Its answer tells.
             (_, Some(handle)) => return self.upstream.forbid_waiting(handle),
             (Stall::None | Stall::Paused, None) => None,
             _ => return,
         };
-        (client.stall, client.blocked, client.parked) = (Stall::None, None, None);
+        let blocked = client.blocked.take();
+        (client.stall, client.parked) = (Stall::None, None);
         client.close_when_answered();
         client.closing |= client.outstanding() == 0;
+        self.abandon_blocked(index, blocked);
         match unanswered {
             Some(reply) => self.clients.answer(index, reply, b""),
             None => self.clients.mark(index),

@@ -56,6 +56,7 @@ use holdfast_proto::migration::LOADER_NAME;
 use holdfast_proto::parameters::ClusterSettings;
 use holdfast_proto::resp::encode;
 use holdfast_proto::rng::Rng;
+use holdfast_proto::transaction::STALLED_TAG;
 use holdfast_proto::v1;
 use slab::Slab;
 use std::net::SocketAddr;
@@ -192,7 +193,9 @@ pub struct WorkerCore {
     /// `Some` once the proxy is ending.
     drain: Option<Drain>,
     scatters: Scatters,
+    cross_shard: commands::CrossShard,
     snapshot_reads: Slab<SnapshotRead>,
+    snapshot_group: Option<commands::SnapshotGroup>,
     /// What they hold between their rounds.
     snapshot_bytes: usize,
     census: Census,
@@ -258,7 +261,9 @@ impl WorkerCore {
             allowance: allowance::Allowance::default(),
             drain: None,
             scatters: Scatters::default(),
+            cross_shard: Default::default(),
             snapshot_reads: Slab::new(),
+            snapshot_group: None,
             snapshot_bytes: 0,
             census: Census::default(),
             scripts: Scripts::default(),
@@ -310,9 +315,12 @@ impl WorkerCore {
         self.pubsub.follow(&topology);
         self.topology = topology;
         self.take_settings();
-        let rules = &self.settings.colocation_rules;
+        let (rules, epoch) = (&self.settings.colocation_rules, self.upstream.map().epoch);
         self.upstream
             .topology(&self.topology, |map, request| Locator { rules, map }.holds(request));
+        if *rules != former || self.upstream.map().epoch != epoch {
+            self.cross_shard.note_layout();
+        }
         if *rules != former {
             self.follow_rules();
         }
@@ -531,9 +539,7 @@ impl WorkerCore {
         self.end_monitor(index, generation);
         self.forget_subscriptions(index, subscriptions);
         self.end_tracking(index, tracking);
-        if let Some(blocked) = blocked {
-            self.upstream.abandon_blocked(blocked);
-        }
+        self.abandon_blocked(index, blocked);
     }
 
     /// The tasks of clients that were cut off run only after a link's turn. It may bring a hundred thousand more messages,
@@ -646,6 +652,9 @@ impl WorkerCore {
     // ---- from one part to another ----------------------------------------------------------------
 
     fn take_answer(&mut self, link: LinkIndex, answer: &AnswerRef<'_>) {
+        if answer.tag == STALLED_TAG {
+            return self.take_stalled(answer.payload);
+        }
         if answer.status == AnswerStatus::Busy {
             self.take_busy(answer.tag);
         }
@@ -660,8 +669,8 @@ impl WorkerCore {
             self.take_events();
         }
         if let Some(request) = ended {
-            if request.outdated && respond::is_outdated(answer.payload) {
-                return self.route_again(&request);
+            if answer.payload.starts_with(b"-") && self.is_routed_again(&request, answer.payload) {
+                return;
             }
             self.count_answer(&request, answer.payload);
             self.note_if_slow(answer.tag, &request);
@@ -720,6 +729,13 @@ impl WorkerCore {
             }
             Owner::Snapshot { index, part, .. } => {
                 self.snapshot_answered(index as usize, part as usize, payload);
+            }
+            Owner::Transaction { number, part, .. } => {
+                self.round_answered(number, part as usize, payload)
+            }
+            Owner::Recovery { number, slot } => self.recovery_answered(number, slot, payload),
+            Owner::Wait { round, part, asker } => {
+                self.wait_answered(asker.client, round, part as usize, payload)
             }
             Owner::Inquiry { id } => self.inquiry_answered(id, request.shard, payload),
             Owner::Lookup { index } => self.lookup_answered(index, payload),
@@ -780,11 +796,15 @@ impl WorkerCore {
     /// Processes the input of clients that became able to go on.
     fn settle(&mut self) {
         loop {
+            self.close_group();
             if self.upstream.has_events() {
                 self.take_events();
             }
-            let Some((index, generation)) = self.clients.next_resumable() else { break };
-            self.resume_client(index, generation);
+            if let Some((index, generation)) = self.clients.next_resumable() {
+                self.resume_client(index, generation);
+            } else if !self.begin_ready_transaction() {
+                break;
+            }
         }
         self.clients.shed();
         self.dismiss_cut();
@@ -815,6 +835,7 @@ impl WorkerCore {
         self.pubsub.tick(self.now_us);
         self.wake_sleepers();
         self.tick_inquiries();
+        self.tick_cross_shard();
         self.review_bookings();
         self.release_throttled(self.now_us);
         self.pay_local_debt();

@@ -5,6 +5,7 @@ use bytes::{Bytes, BytesMut};
 use holdfast_proto::command::{self, CommandSpec};
 use holdfast_proto::frame;
 use holdfast_proto::resp::encode;
+use holdfast_proto::transaction::STRAYED;
 
 pub(crate) const NOAUTH: &str = "NOAUTH Authentication required.";
 pub(crate) const WRONGPASS: &str = "WRONGPASS invalid username-password pair or user is disabled.";
@@ -14,9 +15,11 @@ pub(crate) const NOPROTO: &str = "NOPROTO unsupported protocol version";
 pub(crate) const SYNTAX: &str = "ERR syntax error";
 pub(crate) const NOT_AN_INTEGER: &str = "ERR value is not an integer or out of range";
 pub(crate) const DB_OUT_OF_RANGE: &str = "ERR DB index is out of range";
-pub(crate) const CROSSSLOT: &str = holdfast_proto::migration::CROSSSLOT;
+pub(crate) const NO_TRANSACTIONS: &str =
+    "ERR Commands over several shards work once the rolling upgrade has ended";
 /// What comes of a request that was routed by a map which holds no more. Mostly the proxy routes it again itself.
 pub(crate) const OUTDATED: &str = holdfast_proto::migration::OUTDATED;
+pub(crate) const STRAYED_IN_PIPELINE: &str = "TRYAGAIN The script needs keys of another shard, and later commands are under way; it was not executed";
 pub(crate) const NO_SNAPSHOT: &str =
     "TRYAGAIN Keys on several shards kept changing while they were read";
 pub(crate) const SWAPDB_RESHARDING: &str = "TRYAGAIN SWAPDB is not possible during a resharding";
@@ -60,6 +63,20 @@ pub(crate) fn error_bytes(text: &str) -> Bytes {
 pub(crate) fn not_supported(spec: &CommandSpec) -> String {
     command::support_error(spec)
         .unwrap_or_else(|| format!("ERR {} is not supported yet", spec.name.to_ascii_uppercase()))
+}
+
+/// Whether a reply says that the command was executed, and no more.
+pub(crate) fn is_lost(reply: &[u8]) -> bool {
+    ["-ERR the command was executed, but", "-ERR the transaction was executed, but"].iter().any(
+        |words| {
+            reply.get(..words.len()).is_some_and(|it| it.eq_ignore_ascii_case(words.as_bytes()))
+        },
+    )
+}
+
+/// Whether a reply is the error [`STRAYED`].
+pub(crate) fn has_strayed(reply: &[u8]) -> bool {
+    reply.strip_prefix(b"-").is_some_and(|text| text.starts_with(STRAYED.as_bytes()))
 }
 
 /// Whether a reply is the error [`OUTDATED`].

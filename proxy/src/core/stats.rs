@@ -44,6 +44,8 @@ pub struct Stats {
     pub requests_failed: u64,
     /// Reads over several shards that were begun anew.
     pub snapshot_retries: u64,
+    /// Commands, transactions and scripts that were conducted over shards.
+    pub cross_shard_transactions: u64,
     pub auth_failures: u64,
     /// Refused because the user may not run the command, use the key, use the channel.
     pub denied_commands: u64,
@@ -227,6 +229,7 @@ impl Stats {
         self.requests_resent += other.requests_resent;
         self.requests_failed += other.requests_failed;
         self.snapshot_retries += other.snapshot_retries;
+        self.cross_shard_transactions += other.cross_shard_transactions;
         self.auth_failures += other.auth_failures;
         self.denied_commands += other.denied_commands;
         self.denied_keys += other.denied_keys;

@@ -11,7 +11,8 @@ use holdfast_engine::{EngineLimits, NAMES_BYTES_MAX};
 use holdfast_memory::{growth_bytes_max, pool};
 use holdfast_platform::clock;
 use holdfast_platform::sync::lock;
-use holdfast_proto::frame::{RecordHeader, RecordOp};
+use holdfast_proto::frame::{AnswerStatus, RecordHeader, RecordOp};
+use holdfast_proto::transaction::STALLED_TAG;
 
 use holdfast_proto::ids::LogIndex;
 use holdfast_proto::slot::Slot;
@@ -119,6 +120,7 @@ impl Executor {
         if self.duties.is_stalled(self.applied) {
             return;
         }
+        self.report_stalled_transactions();
         self.checkpoint.shorten_for_followers(&self.shared);
         self.duties.audits.propose(&self.node, &self.shared);
         if may_propose(self.duties.suspend) {
@@ -148,6 +150,17 @@ impl Executor {
         if !records.is_empty() {
             let shard = self.shared.shard;
             self.node.consensus.send(ToConsensus::Internal { shard, records });
+        }
+    }
+
+    /// Any worker can settle them, and their own may be gone.
+    fn report_stalled_transactions(&mut self) {
+        let Some(stalled) = self.engine.stalled_transactions(self.shared.time.now_ms()) else {
+            return;
+        };
+        self.replies.refresh(&self.node.links);
+        for worker in self.replies.workers() {
+            self.replies.answer(worker, STALLED_TAG, AnswerStatus::Reply, &stalled);
         }
     }
 

@@ -95,7 +95,7 @@ pub(in crate::shard) fn error_for(header: &RecordHeader) -> &'static str {
         RecordOp::Exec => {
             "EXECABORT Transaction discarded: it ended the processes that tried to execute it"
         }
-        _ => "ERR This command was not executed: it ended the processes that tried to",
+        _ => holdfast_proto::frame::POISONED,
     }
 }
 

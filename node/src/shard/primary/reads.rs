@@ -57,7 +57,7 @@ pub(crate) struct Reads {
     waiting: Vec<(Condition, Parked)>,
     /// Workers with reads that wait for [`Condition::Room`]. Their later ones wait behind these.
     crowded: Vec<WorkerId>,
-    /// Likewise for [`Condition::Time`]: or a client's later read could see an older state than its earlier one.
+    /// Likewise for [`Condition::Time`] and [`Condition::Unlocked`]: or a client's later read could see an older state than its earlier one.
     timed: Vec<WorkerId>,
     /// One has waited for [`BEHIND_MAX`]: nobody waits behind those.
     time_stands: bool,
@@ -89,6 +89,8 @@ enum Condition {
     Behind(u64),
     /// A move of slots is settled. Reads wait for that here, where they keep their order.
     Settled,
+    /// A transaction over shards has released its keys.
+    Unlocked,
     /// The worker has taken earlier answers, and others have had their turn.
     Room,
 }
@@ -121,7 +123,8 @@ impl Reads {
     /// A validation ends the hold that the time may be waiting for, and its first round has had its place.
     fn is_behind(&self, worker: WorkerId, read: &ReadHeader, body: &[u8]) -> bool {
         let validates = || trailer_of(read, body).is_some_and(|it| it.step == Step::Validate);
-        self.timed.contains(&worker) && !self.time_stands && !validates()
+        let is_first = read.flags & flags::FIRST != 0;
+        self.timed.contains(&worker) && !self.time_stands && !is_first && !validates()
     }
 
     fn holds_message(&self) -> bool {
@@ -308,6 +311,8 @@ impl Executor {
     fn park(&mut self, condition: Condition, parked: Parked) {
         if let Condition::Time(_) = condition {
             self.duties.want_tick(&self.node, &self.shared, InternalRecord::tick());
+        }
+        if let Condition::Time(_) | Condition::Unlocked = condition {
             self.reads.time_stands |= clock::since(parked.since) >= BEHIND_MAX;
             if !self.reads.timed.contains(&parked.worker) {
                 self.reads.timed.push(parked.worker);
@@ -416,6 +421,7 @@ impl Executor {
         self.shared.marker.step();
         match self.gate(read, body) {
             Gate::Open => {}
+            Gate::Locked => return Served::Later(Condition::Unlocked),
             Gate::Later => return Served::Later(Condition::Settled),
             Gate::Closed => {
                 self.replies.answer(worker, read.tag, AnswerStatus::Moving, &[]);
@@ -597,7 +603,7 @@ impl Executor {
             keep
         };
         self.reads.waiting.retain(|(condition, read)| match condition {
-            Condition::Settled => keep(read, AnswerStatus::Moving),
+            Condition::Settled | Condition::Unlocked => keep(read, AnswerStatus::Moving),
             Condition::Room => true,
             _ => keep(read, AnswerStatus::Busy),
         });

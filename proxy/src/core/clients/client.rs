@@ -21,8 +21,8 @@ use holdfast_proto::frame::{Watch, flags};
 use holdfast_proto::resp::{Decoder, RawRequest};
 use holdfast_proto::slot::Slot;
 use smallvec::SmallVec;
+use std::collections::BTreeMap;
 use std::collections::VecDeque;
-use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -73,6 +73,10 @@ impl ShardSet {
         self.0 & Self::bit(shard) != 0
     }
 
+    pub(crate) fn insert(&mut self, shard: ShardIndex) {
+        self.0 |= Self::bit(shard);
+    }
+
     /// Slots have moved: what was on these shards may be on any.
     pub(crate) fn widen(&mut self) {
         if self.0 != 0 {
@@ -81,20 +85,18 @@ impl ShardSet {
     }
 }
 
-/// What WATCH has recorded; valid on one shard.
-#[derive(Debug)]
+/// What WATCH has recorded.
+#[derive(Debug, Default)]
 pub(crate) struct Watches {
-    pub(crate) shard: ShardIndex,
-    pub(crate) slot: Slot,
-    /// By [`Watch::index`]: a key that is watched again keeps its first one, as in Redis.
-    pub(crate) versions: BTreeMap<u32, u64>,
-    /// Of the keys: the versions mean nothing on another shard.
-    pub(crate) slots: BTreeSet<Slot>,
+    /// By shard and [`Watch::index`]: a key that is watched again keeps its first one, as in Redis.
+    pub(crate) versions: BTreeMap<(ShardIndex, u32), u64>,
+    /// Of the keys, each with its shard: the versions mean nothing on another one.
+    pub(crate) slots: BTreeMap<Slot, ShardIndex>,
 }
 
 impl Watches {
-    pub(crate) fn add(&mut self, Watch { index, version }: Watch) {
-        let kept = self.versions.entry(index).or_insert(version);
+    pub(crate) fn add(&mut self, shard: ShardIndex, Watch { index, version }: Watch) {
+        let kept = self.versions.entry((shard, index)).or_insert(version);
         if index == Watch::DEADLINE {
             *kept = version.min(*kept);
         }
@@ -102,7 +104,8 @@ impl Watches {
 
     /// The nodes of a tree may be half empty.
     fn held_bytes(&self) -> usize {
-        2 * (self.versions.len() * size_of::<Watch>() + self.slots.len() * size_of::<Slot>())
+        2 * (self.versions.len() * size_of::<Watch>()
+            + self.slots.len() * size_of::<(Slot, ShardIndex)>())
     }
 }
 
@@ -320,7 +323,7 @@ impl Client {
 
     pub(crate) fn watched_keys(&self) -> usize {
         self.watches.as_deref().map_or(0, |Watches { versions, .. }| {
-            versions.len() - usize::from(versions.contains_key(&Watch::DEADLINE))
+            versions.keys().filter(|(_, index)| *index != Watch::DEADLINE).count()
         })
     }
 
@@ -333,7 +336,7 @@ impl Client {
     }
 
     pub(crate) fn remember_write(&mut self, shard: ShardIndex, request: Handle) {
-        self.written_shards.0 |= ShardSet::bit(shard);
+        self.written_shards.insert(shard);
         match self.last_writes.iter_mut().find(|write| write.shard == shard) {
             Some(write) => write.request = request,
             None => self.last_writes.push(LastWrite { shard, request }),

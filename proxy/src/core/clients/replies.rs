@@ -56,6 +56,11 @@ impl Client {
         number.wrapping_sub(self.first_reply) as usize + 1 == self.replies.len()
     }
 
+    /// Whether all that was asked before the request with this reply is answered.
+    pub(crate) fn is_first_reply(&self, number: u32) -> bool {
+        number == self.first_reply
+    }
+
     /// The last place in the reply order that waits for something.
     pub(crate) fn last_outstanding(&self) -> Option<u32> {
         let waits = |item: &Item| matches!(item, Item::Waiting | Item::Muted);

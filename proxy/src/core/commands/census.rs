@@ -109,7 +109,7 @@ impl WorkerCore {
     ) {
         let needs_one_shard = match spec.plan {
             Plan::Shard => is_logged(spec, request) || spec.name == "sort_ro",
-            Plan::Pairs | Plan::Count => self.settings.strict_multi_key && spec.is_write(),
+
             plan => plan == Plan::Script,
         };
         if needs_one_shard {

@@ -1,5 +1,6 @@
 //! Where the keys of a command live, by the map and the co-location rules.
 
+use super::local::number;
 use super::routing::Route;
 use crate::core::upstream::Router;
 use holdfast_proto::command::{self, CommandSpec};
@@ -49,16 +50,12 @@ impl Locator<'_> {
         Route::One { shard, slot }
     }
 
-    /// Are all keys of a command where a co-location rule puts them?
-    pub(super) fn is_pinned(&self, db: u16, spec: &'static CommandSpec, args: &[&[u8]]) -> bool {
-        let rules = self.rules;
-        if rules.is_empty() || rules.slot_of_database(db).is_some() {
-            return !rules.is_empty();
-        }
-        let keys = command::keys(spec, args).unwrap_or_default();
-        let is_pinned = |slot| rules.rules().iter().any(|rule| rule.slot == slot);
-        !keys.is_empty()
-            && keys.iter().all(|key| is_pinned(rules.slot_of(db, args[key.index as usize])))
+    /// Whether a rule keeps one of these databases in a slot. SWAPDB would put keys where nobody looks for them.
+    pub(super) fn pins_one_of(&self, databases: &[&[u8]]) -> bool {
+        databases
+            .iter()
+            .filter_map(|db| number(db))
+            .any(|db| self.rules.slot_of_database(db).is_some())
     }
 
     /// Does COPY or MOVE name a database whose keys are on another shard by rule, or SORT a pattern of keys that

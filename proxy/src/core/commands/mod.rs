@@ -1,11 +1,13 @@
 //! What clients' commands do. [`WorkerCore::dispatch`] checks a command and hands it to its handler:
-//! to the shard of its keys ([`routing`]), to several shards ([`scatter`]), or to an answer of the
+//! to the shard of its keys ([`routing`]), to several shards ([`cross_shard`], [`snapshot_read`], [`scatter`]), or to an answer of the
 //! proxy's own ([`local`]).
 //!
 //! The order of the checks is Redis's (`processCommand` in `server.c`): known, arity,
 //! authentication, transaction, then routing.
 
 mod census;
+mod cross_shard;
+mod exec_body;
 mod failed_exec;
 mod inquiry;
 mod local;
@@ -31,6 +33,7 @@ mod users;
 mod watch;
 
 pub(crate) use census::Census;
+pub(crate) use cross_shard::CrossShard;
 pub(crate) use inquiry::Inquiries;
 pub(crate) use local::{LatencyMonitor, Sleepers};
 pub(crate) use locator::Locator;
@@ -46,7 +49,7 @@ pub use redirect::Redirected;
 pub(crate) use scatter::Scatters;
 pub(crate) use script::Scripts;
 pub(crate) use slow::SlowRequests;
-pub(crate) use snapshot_read::SnapshotRead;
+pub(crate) use snapshot_read::{Group as SnapshotGroup, SnapshotRead};
 pub(crate) use tracking::{Tracking, TrackingTable};
 pub(crate) use transaction::{ExecRest, Transaction};
 pub use users::ParsedUsers;
@@ -116,6 +119,13 @@ impl WorkerCore {
             Err(_) if is_http(&request) => return self.cut_off(index),
             Err((command, text)) => return self.reject(index, command, &text),
         };
+        if self.snapshot_group.is_some()
+            && !self.joins_group(index, resolved, &request)
+            && let Some(last) = self.close_group().filter(|last| last.client == index)
+            && self.clients.get(index).is_some_and(|client| client.stall != Stall::None)
+        {
+            return self.clients.park(index, request, Stall::Reply(last.reply));
+        }
         let Some(client) = self.clients.get_mut(index) else { return };
         client.last_command = Some(resolved.spec);
         if !client.authenticated && !resolved.spec.flags.has(flag::NO_AUTH) {

@@ -1,8 +1,9 @@
 //! What a move of slots means for commands: those under way, open transactions and watches.
 //!
-//! A command whose keys have parted is not executed as it was sent. Where the proxy splits such commands it is routed
-//! again; so that nothing overtakes it then, its client sends nothing behind it during a resharding.
+//! A command whose keys have parted is not executed as it was sent, but routed again; so that nothing overtakes it then,
+//! its client sends nothing behind it during a resharding. A script that has strayed from its keys is routed again too.
 
+use super::exec_body::decode_exec;
 use super::local::{Handler, handler_of};
 use super::pubsub::PushCommand;
 use super::routing::Route;
@@ -11,13 +12,14 @@ use super::script::spread_of_cache;
 use super::{Locator, Resolved};
 use crate::core::clients::Stall;
 use crate::core::index::{ClientIndex, ShardIndex};
-use crate::core::upstream::{Kind, Owner, Request, is_single_key};
+use crate::core::upstream::{Kind, Owner, Request, is_single_key, may_block};
 use crate::core::{WorkerCore, respond};
-use bytes::BytesMut;
-use holdfast_proto::acl::{split_caller, split_rules};
+use bytes::{Bytes, BytesMut};
+use holdfast_proto::acl::split_caller;
 use holdfast_proto::command::{self, CommandSpec};
-use holdfast_proto::frame::{AnswerStatus, ReadOp, RecordOp, flags};
+use holdfast_proto::frame::{AnswerStatus, ReadOp, RecordOp, Watch, flags};
 use holdfast_proto::resp::{Args, RawRequest, encode, parse_array};
+use holdfast_proto::transaction::split_peek;
 use smallvec::SmallVec;
 
 /// How the body of an EXEC without watches begins, and where its commands do.
@@ -33,14 +35,15 @@ fn spread_of(spec: &CommandSpec) -> Option<Spread> {
     }
 }
 
-/// Whether a move could make the client's later commands overtake this one. Other writes keep their place by their
-/// lanes, and reads of one key go with their slots.
+/// Whether a move could make the client's later commands overtake this one. Writes of one key keep their place by
+/// their lanes, and reads of one go with their slots.
 pub(super) fn goes_alone(resolved: &Resolved, request: &RawRequest) -> bool {
     let spec = resolved.spec;
     match resolved.handler {
         Handler::Spread(Spread::Count) => !spec.is_logged() || request.len() > 2,
         Handler::Spread(_) | Handler::ScriptCache => true,
-        Handler::Data | Handler::Script => !spec.is_logged() && !is_single_key(spec),
+        Handler::Data => !is_single_key(spec),
+        Handler::Script | Handler::Exec => true,
         _ => false,
     }
 }
@@ -67,6 +70,7 @@ impl Locator<'_> {
             }
             // Its versions are of the former epoch.
             Kind::Read(ReadOp::Snapshot) => return false,
+            Kind::Write(op) if op.is_round() => return false,
             // The record does not say which keys were watched.
             Kind::Write(RecordOp::Exec) if !body.starts_with(&NO_WATCHES) => return false,
             Kind::Write(RecordOp::Exec) => &body[COMMANDS_AT..],
@@ -83,7 +87,7 @@ impl Locator<'_> {
     }
 
     fn holds_command(&self, on: ShardIndex, needed: &mut u8, db: &mut u16, args: &[&[u8]]) -> bool {
-        let (has_rules, args) = (split_rules(args).0.is_some(), split_caller(args).1);
+        let args = split_peek(split_caller(args).1).1;
         let Ok(spec) = command::resolve(args[0], args.get(1).copied()) else { return true };
         match handler_of(spec) {
             Handler::Local(_) if spec.name == "select" => {
@@ -93,10 +97,7 @@ impl Locator<'_> {
                     .unwrap_or(*db);
                 return true;
             }
-            Handler::Script
-                if self.map.has_several_shards()
-                    && (has_rules || !self.is_pinned(*db, spec, args)) =>
-            {
+            Handler::Script if self.map.has_several_shards() => {
                 *needed |= flags::OWN_SLOTS;
             }
             Handler::Script
@@ -127,12 +128,12 @@ impl WorkerCore {
         client.map_epoch = map.epoch as u32;
         client.written_shards.widen();
         let moved = client.watches.take_if(|watches| {
-            watches.slots.iter().any(|slot| map.shard_of(*slot) != Some(watches.shard))
+            watches.slots.iter().any(|(slot, shard)| map.shard_of(*slot) != Some(*shard))
         });
         if moved.is_some() {
             client.lose_watches(super::Unguarded::Lost);
         }
-        self.place_transaction_again(index);
+
         None
     }
 
@@ -150,7 +151,6 @@ impl WorkerCore {
             if let Some(handle) = client.blocked {
                 self.upstream.unblock_if_outdated(handle);
             }
-            self.place_transaction_again(index);
         }
     }
 
@@ -179,21 +179,58 @@ impl WorkerCore {
         self.deliver(request, AnswerStatus::Reply, &respond::error_bytes(respond::OUTDATED));
     }
 
+    /// Whether a request that was answered with this error is tried in another way.
+    pub(crate) fn is_routed_again(&mut self, request: &Request, error: &[u8]) -> bool {
+        if respond::has_strayed(error) && request.flags & flags::OWN_SLOTS != 0 {
+            self.note_stray(&parts_of(request).1);
+            if !self.route_again_across(request) {
+                let text = if self.topology.has_transactions() {
+                    respond::STRAYED_IN_PIPELINE
+                } else {
+                    respond::NO_TRANSACTIONS
+                };
+                self.deliver(request, AnswerStatus::Reply, &respond::error_bytes(text));
+            }
+            return true;
+        }
+        // A shard ends the wait of a command whose keys are about to part, before the proxy hears of that.
+        let is_outdated = respond::is_outdated(error) && (request.outdated || may_block(request));
+        if is_outdated {
+            self.route_again(request);
+        }
+        is_outdated
+    }
+
+    /// As a transaction over shards; false if it is too late for that.
+    fn route_again_across(&mut self, request: &Request) -> bool {
+        let Some(asker) = self.take_over(request) else { return false };
+        let (watches, commands) = parts_of(request);
+        if request.kind == Kind::Write(RecordOp::Exec) {
+            let Some(mut work) = self.work_of(asker.client, commands, false) else { return false };
+            (work.db, work.flags) = (request.db, request.flags & (flags::RESP3 | flags::NO_TOUCH));
+            let watches = watches.into_iter().map(|watch| (request.shard, watch));
+            self.begin_exec(asker, request.command, work.watching(watches));
+            return true;
+        }
+        let Some((resolved, raw)) = command_of(&request.body) else { return false };
+        self.begin_command(asker, resolved, raw, request.body.clone());
+        true
+    }
+
     /// An outdated request is known not to have been executed.
     pub(crate) fn route_again(&mut self, request: &Request) {
-        if request.kind == Kind::Read(ReadOp::Snapshot) {
+        let is_clients = matches!(request.owner, Owner::Client(_) | Owner::Scatter { .. });
+        if !is_clients || request.kind == Kind::Read(ReadOp::WatchVersions) {
             return self.deliver_outdated(request);
         }
-        let parsed = Args::parse(&request.body)
-            .ok()
-            .map(|args| RawRequest { raw: request.body.clone(), args });
-        // These are no commands, whatever they happen to look like.
-        let others = [Kind::Read(ReadOp::WatchVersions), Kind::Write(RecordOp::Exec)];
-        let parsed = parsed.filter(|_| !others.contains(&request.kind));
-        let command = parsed.and_then(|raw| {
-            let spec = command::resolve(raw.arg(0), (raw.len() > 1).then(|| raw.arg(1))).ok()?;
-            Some((Resolved { spec, index: spec.index, handler: handler_of(spec) }, raw))
-        });
+        let is_exec = request.kind == Kind::Write(RecordOp::Exec);
+        if is_exec && !request.body.starts_with(&NO_WATCHES) {
+            // As if a watched key had changed: clients try again.
+            let mut reply = BytesMut::new();
+            encode::null_array(&mut reply, request.flags & flags::RESP3 != 0);
+            return self.deliver(request, AnswerStatus::Reply, &reply);
+        }
+        let command = command_of(&request.body).filter(|_| !is_exec);
         if let (Some((resolved, raw)), Owner::Client(asker)) = (&command, request.owner)
             && self.reads_snapshot(*resolved, raw)
         {
@@ -204,6 +241,11 @@ impl WorkerCore {
         }
         let split =
             command.and_then(|(resolved, raw)| Some((resolved, spread_of(resolved.spec)?, raw)));
+        if split.as_ref().is_none_or(|(resolved, ..)| self.writes_across(*resolved))
+            && self.route_again_across(request)
+        {
+            return;
+        }
         let mut reply = BytesMut::new();
         match split {
             Some((resolved, spread, raw)) => {
@@ -223,21 +265,26 @@ impl WorkerCore {
                     None => encode::error(&mut reply, respond::OUTDATED),
                 }
             }
-            // As if a watched key had changed: clients try again.
-            None if request.kind == Kind::Write(RecordOp::Exec)
-                && !request.body.starts_with(&NO_WATCHES) =>
-            {
-                encode::null_array(&mut reply, request.flags & flags::RESP3 != 0);
-            }
-            None if self.holds_elsewhere(request) => encode::error(&mut reply, respond::OUTDATED),
-            None => encode::error(&mut reply, respond::CROSSSLOT),
+            None => encode::error(&mut reply, respond::OUTDATED),
         }
         self.deliver(request, AnswerStatus::Reply, &reply);
     }
+}
 
-    /// Its keys are still together, though not with its lane: the rules have changed since it was routed.
-    fn holds_elsewhere(&self, request: &Request) -> bool {
-        let locator = Locator { rules: &self.settings.colocation_rules, map: self.upstream.map() };
-        locator.map.serving_shards().iter().any(|&shard| locator.holds_on(shard, request, &mut 0))
+/// The watches and commands of a client's request.
+fn parts_of(request: &Request) -> (Vec<Watch>, Vec<Bytes>) {
+    match request.kind {
+        Kind::Write(RecordOp::Exec) => decode_exec(request.body.clone()),
+        _ => (Vec::new(), vec![request.body.clone()]),
     }
+}
+
+/// The client's command in the body of a request, which may have words of the proxy in front.
+fn command_of(body: &Bytes) -> Option<(Resolved, RawRequest)> {
+    let mut words = SmallVec::new();
+    parse_array(body, &mut words).ok()?;
+    let args = split_caller(&words).1;
+    let spec = command::resolve(args.first()?, args.get(1).copied()).ok()?;
+    let resolved = Resolved { spec, index: spec.index, handler: handler_of(spec) };
+    Some((resolved, RawRequest { raw: body.clone(), args: Args::parse(body).ok()? }))
 }

@@ -52,7 +52,10 @@ impl WorkerCore {
             Route::Many if self.reads_snapshot(resolved, &request) => {
                 self.route_snapshot(index, resolved, request);
             }
-            Route::Many => self.reject(index, resolved.index, respond::CROSSSLOT),
+            Route::Many => {
+                let body = request.raw.clone();
+                self.route_across(index, resolved, request, body);
+            }
             Route::Unserved => self.reject(index, resolved.index, respond::SLOT_NOT_SERVED),
             // The shard words the error.
             Route::Invalid => match self.upstream.map().serving_shards().first().copied() {
@@ -124,17 +127,6 @@ impl WorkerCore {
 
     pub(super) fn locator(&self) -> Locator<'_> {
         Locator { rules: &self.settings.colocation_rules, map: self.upstream.map() }
-    }
-
-    /// Are all keys of a command where a co-location rule puts them?
-    pub(super) fn is_pinned(
-        &self,
-        db: u16,
-        spec: &'static CommandSpec,
-        request: &RawRequest,
-    ) -> bool {
-        let args = || request.iter().collect::<SmallVec<&[u8], 16>>();
-        !self.settings.colocation_rules.is_empty() && self.locator().is_pinned(db, spec, &args())
     }
 
     /// The slot of a command with one key; `None` if it may touch several slots.

@@ -1,8 +1,8 @@
 //! Commands that concern several shards: split, sent, and their replies made into one.
 //!
-//! The parts are independent requests, each exactly once by itself; the whole is not atomic over
-//! shards, as in any cluster. On a cluster of one shard nothing is split. Reads of named keys come here only
-//! while nodes may be too old for [`super::snapshot_read`].
+//! The parts are independent requests, each exactly once by itself; the whole is not atomic over shards. On a cluster of
+//! one shard nothing is split. Writes of keys and functions come here only during a rolling upgrade, until the shards take
+//! part in [transactions](super::cross_shard).
 
 use super::Resolved;
 use super::local::Gather;
@@ -150,12 +150,20 @@ impl WorkerCore {
         }
         let db = self.db_of(index);
         if spread.has_keys()
+            && self.snapshot_group.is_none()
             && let Route::One { shard, slot } = self.route(db, resolved.spec, &request)
         {
             return self.forward(index, resolved, request, shard, slot);
         }
         if self.reads_snapshot(resolved, &request) {
             return self.route_snapshot(index, resolved, request);
+        }
+        if self.writes_across(resolved) {
+            if !spread.has_keys() && !self.fits_all_shards(index, resolved, &request) {
+                return self.reject(index, resolved.index, TOO_LONG_FOR_ALL);
+            }
+            let body = request.raw.clone();
+            return self.route_across(index, resolved, request, body);
         }
         let (merge, parts) = match self.split(index, resolved, spread, &request) {
             Ok(split) => split,
@@ -174,6 +182,25 @@ impl WorkerCore {
         if let Some(scatter) = self.scatter(index, resolved, merge, parts, None) {
             self.keep_request(scatter, resolved, spread, request);
         }
+    }
+
+    /// Whether a command for several shards is a transaction. Scripts are cached by their content, so in any order.
+    pub(super) fn writes_across(&self, resolved: Resolved) -> bool {
+        resolved.spec.is_logged()
+            && !resolved.spec.name.starts_with("script|")
+            && self.topology.has_transactions()
+    }
+
+    fn fits_all_shards(
+        &self,
+        index: ClientIndex,
+        resolved: Resolved,
+        request: &RawRequest,
+    ) -> bool {
+        let shards = self.upstream.map().serving_shards().len();
+        // A restore brings back what the cluster has had, one library at a time.
+        request.raw.len() * shards <= self.copies_bytes_max(resolved, shards)
+            || self.clients.get(index).is_some_and(|client| client.account.is_internal())
     }
 
     /// Of a request for all shards: this worker holds a copy for each, and so does a node that has them all.
@@ -240,13 +267,15 @@ impl WorkerCore {
     ) -> Result<(Merge, Vec<Part>), &'static str> {
         let (db, swaps) = (self.db_of(index), resolved.spec.name == "swapdb");
         let merge = match spread {
-            _ if swaps && self.swaps_pinned(request) => return Err(respond::SWAPDB_PINNED),
+            _ if swaps && self.locator().pins_one_of(&[request.arg(1), request.arg(2)]) => {
+                return Err(respond::SWAPDB_PINNED);
+            }
             // It could not be repeated.
             _ if swaps && self.topology.resharding.is_some() => {
                 return Err(respond::SWAPDB_RESHARDING);
             }
             Spread::Values | Spread::Pairs | Spread::Count => {
-                return self.split_keys(db, resolved, spread, request);
+                return self.split_keys(db, spread, request);
             }
             Spread::Scan => {
                 return self
@@ -262,30 +291,17 @@ impl WorkerCore {
             Spread::RandomKey => Merge::OneOf,
         };
         let map = self.upstream.map();
-        let shards = map.serving_shards().len();
-        // A restore brings back what the cluster has had, one library at a time.
-        let is_own = || self.clients.get(index).is_some_and(|client| client.account.is_internal());
-        if request.raw.len() * shards > self.copies_bytes_max(resolved, shards) && !is_own() {
+        if !self.fits_all_shards(index, resolved, request) {
             return Err(TOO_LONG_FOR_ALL);
         }
         let part = |&shard| (shard, map.keyless_slot(shard), request.raw.clone(), flags::KEYLESS);
         Ok((merge, map.serving_shards().iter().map(part).collect()))
     }
 
-    /// Would keys of a database change places with those of one that a rule keeps elsewhere?
-    fn swaps_pinned(&self, request: &RawRequest) -> bool {
-        let database = |at: usize| std::str::from_utf8(request.arg(at)).ok()?.parse::<u16>().ok();
-        [1, 2]
-            .into_iter()
-            .filter_map(database)
-            .any(|db| self.settings.colocation_rules.slot_of_database(db).is_some())
-    }
-
     /// One part per shard that owns some of the keys.
     fn split_keys(
         &self,
         db: u16,
-        resolved: Resolved,
         spread: Spread,
         request: &RawRequest,
     ) -> Result<(Merge, Vec<Part>), &'static str> {
@@ -303,9 +319,7 @@ impl WorkerCore {
                 None => groups.push((shard, slot, vec![position as u32])),
             }
         }
-        if groups.len() > 1 && resolved.spec.is_write() && self.settings.strict_multi_key {
-            return Err(respond::CROSSSLOT);
-        }
+
         let bodies = groups
             .iter()
             .map(|(shard, slot, positions)| {
@@ -629,7 +643,7 @@ pub(super) fn merge_sum(parts: &[Bytes]) -> Bytes {
 }
 
 /// Arrays of flags: 1 where any part has a 1.
-fn merge_any(parts: &[Bytes]) -> Bytes {
+pub(super) fn merge_any(parts: &[Bytes]) -> Bytes {
     let mut flags: Vec<i64> = Vec::new();
     for part in parts {
         let Ok(value) = reply::parse(part) else { continue };

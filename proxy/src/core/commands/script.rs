@@ -12,6 +12,7 @@
 //! and exactly-once are what they are for any other command.
 
 use super::Resolved;
+use super::cross_shard::Habit;
 use super::local::is_word;
 use super::routing::{Route, declares_no_writes};
 use super::scatter::Spread;
@@ -67,8 +68,8 @@ struct Lookup {
     client: ClientIndex,
     generation: u32,
     sha: Sha,
-    /// Where the script is to run.
-    shard: ShardIndex,
+    /// Where the script is to run, if that is known.
+    shard: Option<ShardIndex>,
     waiting: usize,
     over: bool,
 }
@@ -138,7 +139,12 @@ impl WorkerCore {
         };
         let db = self.clients.get(index).map_or(0, |client| client.db);
         match self.script_place(db, resolved, &request) {
-            Ok((shard, slot, keyless)) => {
+            Ok(None) => self.route_script_across(index, resolved, request),
+            Ok(Some((shard, slot, keyless))) => {
+                let habit = self.habit_of(resolved.spec.name, request.arg(1));
+                if habit == Habit::Across {
+                    return self.route_script_across(index, resolved, request);
+                }
                 if let Some(full) = self.upstream.without_room_for_script(shard, request.raw.len())
                 {
                     // Its user may not have the right to EVAL.
@@ -148,13 +154,15 @@ impl WorkerCore {
                 let logged = resolved.spec.is_logged();
                 let kind = if logged { WRITE_COMMAND } else { READ_COMMAND };
                 let track = if self.tracks_now(index) { flags::TRACK } else { 0 };
-                let pinned = self.is_pinned(db, resolved.spec, &request);
-                let flags = self.script_flags(pinned, keyless) | track;
+                let flags = self.script_flags(keyless) | track;
                 let Some(client) = self.clients.get(index) else { return };
                 let raw = client.account.script_body(&request, self.rules_of_scripts().as_deref());
                 let sent = self.submit_for(index, resolved.index, kind, shard, slot, raw, flags);
                 if let Some(((reply, _), client)) = sent.zip(self.clients.get_mut(index)) {
                     client.script_reply = Some(reply);
+                    if habit == Habit::Alone {
+                        client.stall = Stall::Reply(reply);
+                    }
                 }
                 // A read leaves no script behind.
                 if let Some(sha) = brings.filter(|_| logged && sent.is_some()) {
@@ -171,41 +179,43 @@ impl WorkerCore {
         }
     }
 
-    /// The shard and slot in which a script runs, and whether it names no key.
+    fn route_script_across(&mut self, index: ClientIndex, resolved: Resolved, request: RawRequest) {
+        let Some(client) = self.clients.get_mut(index) else { return };
+        client.script_reply = Some(client.next_reply());
+        let body = client.account.script_body(&request, None);
+        self.route_across(index, resolved, request, body);
+    }
+
+    /// The shard and slot in which a script runs, and whether it names no key. `None`: its keys are on several shards.
     fn script_place(
         &self,
         db: u16,
         resolved: Resolved,
         request: &RawRequest,
-    ) -> Result<(ShardIndex, Slot, bool), &'static str> {
+    ) -> Result<Option<(ShardIndex, Slot, bool)>, &'static str> {
         match self.route(db, resolved.spec, request) {
-            Route::One { shard, slot } => Ok((shard, slot, false)),
-            Route::Many => Err(respond::CROSSSLOT),
+            Route::One { shard, slot } => Ok(Some((shard, slot, false))),
+            Route::Many => Ok(None),
             Route::Unserved => Err(respond::SLOT_NOT_SERVED),
             // The first shard; it also words the errors of what cannot be understood.
             Route::Keyless | Route::Invalid => {
                 let shards = self.upstream.map().serving_shards();
                 let shard = *shards.first().ok_or(respond::SLOT_NOT_SERVED)?;
-                Ok((shard, self.upstream.map().keyless_slot(shard), true))
+                Ok(Some((shard, self.upstream.map().keyless_slot(shard), true)))
             }
         }
     }
 
-    /// The co-location rules that go with scripts, if there are any and the shards understand them. Also with one
+    /// The co-location rules that go with scripts, if there are any. Also with one
     /// shard: a second one may come while a script is under way.
     pub(crate) fn rules_of_scripts(&self) -> Option<String> {
-        self.sends_rules().then(|| self.settings.colocation_rules.describe())
+        let rules = &self.settings.colocation_rules;
+        (!rules.is_empty()).then(|| rules.describe())
     }
 
-    fn sends_rules(&self) -> bool {
-        !self.settings.colocation_rules.is_empty()
-    }
-
-    /// Flags of a frame with a script. With one shard, a script may touch whatever it likes; so may one whose keys are
-    /// where co-location rules put them (`pinned`), if the shard cannot be told the rules.
-    pub(crate) fn script_flags(&self, pinned: bool, keyless: bool) -> u8 {
-        let bounded = self.upstream.map().has_several_shards() && (!pinned || self.sends_rules());
-        let own_slots = if bounded { flags::OWN_SLOTS } else { 0 };
+    /// Flags of a frame with a script. With one shard, a script may touch whatever it likes.
+    pub(crate) fn script_flags(&self, keyless: bool) -> u8 {
+        let own_slots = if self.upstream.map().has_several_shards() { flags::OWN_SLOTS } else { 0 };
         own_slots | if keyless { flags::KEYLESS } else { 0 }
     }
 
@@ -225,9 +235,10 @@ impl WorkerCore {
         };
         let client = self.clients.get(index)?;
         let (in_multi, has_looked) = (client.transaction.is_some(), client.has_looked_for_script);
-        let Ok((shard, ..)) = self.script_place(client.db, resolved, &request) else {
+        let Ok(place) = self.script_place(client.db, resolved, &request) else {
             return as_it_is(request);
         };
+        let shard = place.map(|(shard, ..)| shard);
         if !by_sha {
             let body = request.arg(1);
             let sha = sha1::digest(body);
@@ -235,8 +246,11 @@ impl WorkerCore {
             return Some(WithScript { request, as_sent: None, brings: Some(sha) });
         }
         let Some(sha) = sha1::from_hex(request.arg(1)) else { return as_it_is(request) };
-        // What happens to the cache before EXEC is not known yet.
-        if !in_multi && self.scripts.places.contains(&(shard, sha)) {
+        // What happens to the cache before EXEC is not known yet, nor which shard runs a script that spans several.
+        if !in_multi
+            && shard.is_some_and(|shard| self.scripts.places.contains(&(shard, sha)))
+            && !self.strays(sha)
+        {
             return as_it_is(request);
         }
         if let Some(body) = self.scripts.bodies.get(&sha) {
@@ -259,7 +273,7 @@ impl WorkerCore {
     }
 
     /// Asks all shards that are up for a script; `false` if there is none to ask.
-    fn look_up(&mut self, index: ClientIndex, shard: ShardIndex, sha: Sha) -> bool {
+    fn look_up(&mut self, index: ClientIndex, shard: Option<ShardIndex>, sha: Sha) -> bool {
         let Some(client) = self.clients.get(index) else { return false };
         let asked = self.upstream.map().shards_up();
         if asked.is_empty() {
@@ -316,7 +330,9 @@ impl WorkerCore {
         }
         match body {
             // The shard answers, be it that it has no such script.
-            Some(body) if weight(body) > BODIES_BYTES_MAX => self.scripts.note_place(shard, sha),
+            Some(body) if weight(body) > BODIES_BYTES_MAX => {
+                shard.into_iter().for_each(|it| self.scripts.note_place(it, sha))
+            }
             Some(body) => self.scripts.remember(sha, body),
             // That is not remembered: the shard that has it may be away.
             None if last => {}

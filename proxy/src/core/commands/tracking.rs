@@ -280,6 +280,24 @@ impl WorkerCore {
         Some(len)
     }
 
+    /// The same for the commands of a transaction over shards. Which keys its scripts have read is not known here.
+    pub(crate) fn invalidate_commands(&mut self, asker: Asker, commands: &[Bytes]) {
+        let Some(client) = self.clients.get(asker.client) else { return };
+        if !client.remembers_reads() && !self.is_overtaken(asker) {
+            return;
+        }
+        for command in commands {
+            let mut args = SmallVec::<&[u8], 8>::new();
+            let spec = parse_array(command, &mut args)
+                .ok()
+                .and_then(|_| command::lookup(split_caller(&args).1.first()?));
+            if spec.is_some_and(super::is_script) {
+                return self.invalidate(asker.client, &[], Some(asker));
+            }
+            self.invalidate_if_read(asker, command);
+        }
+    }
+
     /// The same for a transaction; `body` is the record's.
     pub(crate) fn invalidate_exec_reads(&mut self, index: ClientIndex, reply: u32, body: &Bytes) {
         let Some(client) = self.clients.get(index) else { return };

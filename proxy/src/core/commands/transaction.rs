@@ -2,6 +2,8 @@
 
 use super::Resolved;
 use super::census::Footprint;
+use super::cross_shard::Habit;
+use super::exec_body::encode_exec;
 use super::failed_exec::changes_connection;
 use super::local::{
     ACCEPT, Gather, Handler, LocalCommand, debug_at_once, debug_object, may_debug, number,
@@ -18,12 +20,13 @@ use crate::core::index::{ClientIndex, ShardIndex};
 use crate::core::upstream::{Draft, READ_COMMAND};
 use crate::core::upstream::{Handle, Kind, Owner};
 use crate::core::{ClientKey, WorkerCore, respond, stats};
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use holdfast_proto::command::{self, Edition, flag};
-use holdfast_proto::frame::{RecordOp, flags};
+use holdfast_proto::frame::{RecordOp, Watch, flags};
 use holdfast_proto::placement::Placement;
 use holdfast_proto::resp::{RawRequest, ReplyScanner, encode};
 use holdfast_proto::slot::Slot;
+use holdfast_proto::transaction::is_about_all_keys;
 use std::collections::VecDeque;
 
 /// Commands of one transaction together hold at most this many bytes. A guess far above use.
@@ -40,12 +43,7 @@ pub(crate) struct Transaction {
     bytes: usize,
     /// What the queue takes besides: for short commands ten times as much.
     overhead_bytes: usize,
-    /// The shard of the keys, and the slot of the first; `None` as long as no command had one.
-    place: Option<(ShardIndex, Slot)>,
-    /// Some of the keys are not where a co-location rule puts them.
-    unpinned: bool,
-    /// Slots have moved since its commands were queued, and its keys are on several shards now.
-    parted: bool,
+
     /// A command was refused: EXEC will be, too.
     pub(crate) aborted: bool,
     /// One of its commands may take long.
@@ -176,10 +174,6 @@ impl WorkerCore {
         };
         let queued = match resolved.handler {
             Handler::Data | Handler::Spread(_) | Handler::Script | Handler::ScriptCache => {
-                let db = self.db_of(index);
-                if let Err(text) = self.place_in_transaction(index, db, resolved, &request) {
-                    return self.reject(index, resolved.index, text);
-                }
                 Queued::Shard(request)
             }
             // Only one that will succeed: what follows it is placed by its database.
@@ -273,65 +267,6 @@ impl WorkerCore {
         self.reply_with(index, |out| encode::simple(out, "QUEUED"));
     }
 
-    /// All keys of a transaction live on one shard.
-    fn place_in_transaction(
-        &mut self,
-        index: ClientIndex,
-        db: u16,
-        resolved: Resolved,
-        request: &RawRequest,
-    ) -> Result<(), &'static str> {
-        // A rule for the database would give these a shard too.
-        let is_about_all = matches!(resolved.spec.name, "flushall" | "swapdb")
-            || (matches!(resolved.handler, Handler::ScriptCache)
-                && spread_of_cache(resolved.spec).is_some());
-        if is_about_all && self.upstream.map().has_several_shards() {
-            return Err(respond::CROSSSLOT);
-        }
-        let place = match self.route(db, resolved.spec, request) {
-            Route::One { shard, slot } => (shard, slot),
-            Route::Keyless | Route::Invalid => match *self.upstream.map().serving_shards() {
-                [shard] => (shard, self.upstream.map().keyless_slot(shard)),
-                [] => return Err(respond::SLOT_NOT_SERVED),
-                _ => return Err(respond::CROSSSLOT),
-            },
-            Route::Many => return Err(respond::CROSSSLOT),
-            Route::Unserved => return Err(respond::SLOT_NOT_SERVED),
-        };
-        let pinned = self.is_pinned(db, resolved.spec, request);
-        let client = self.clients.get_mut(index);
-        let Some(transaction) = client.and_then(|client| client.transaction.as_mut()) else {
-            return Ok(());
-        };
-        transaction.unpinned |= !pinned;
-        let (shard, _) = *transaction.place.get_or_insert(place);
-        if shard == place.0 { Ok(()) } else { Err(respond::CROSSSLOT) }
-    }
-
-    /// Slots have moved since the commands of a client's transaction were queued, or some were left out.
-    pub(super) fn place_transaction_again(&mut self, index: ClientIndex) {
-        let Some(client) = self.clients.get_mut(index) else { return };
-        let Some(transaction) = &mut client.transaction else { return };
-        let queue = std::mem::take(&mut transaction.queue);
-        transaction.place = None;
-        let (mut db, mut parted) = (client.db, false);
-        for queued in &queue {
-            let Queued::Shard(request) = queued else { continue };
-            let Ok(resolved) = Self::resolve(request) else {
-                continue;
-            };
-            match resolved.handler {
-                Handler::Local(_) => db = queued.selected().unwrap_or(db),
-                Handler::Push(_) => {}
-                _ => parted |= self.place_in_transaction(index, db, resolved, request).is_err(),
-            }
-        }
-        if let Some(transaction) = self.clients.get_mut(index).and_then(|c| c.transaction.as_mut())
-        {
-            (transaction.queue, transaction.parted) = (queue, parted);
-        }
-    }
-
     /// Asks a node for the answers that only nodes have; whether EXEC has to wait for them.
     fn ask_before_exec(&mut self, index: ClientIndex) -> bool {
         let Some(client) = self.clients.get_mut(index) else { return false };
@@ -416,7 +351,8 @@ impl WorkerCore {
             return self.clients.park(index, request, Stall::Script);
         }
         self.recheck_transaction(index);
-        if let Some(shard) = self.full_shard_of_exec(index) {
+        let place = self.place_of_exec(index);
+        if let Some(shard) = self.full_shard_of_exec(index, place) {
             // Like any EXEC that is answered, it ends the transaction.
             if self.is_overdue(index, shard)
                 && let Some(client) = self.clients.get_mut(index)
@@ -457,25 +393,32 @@ impl WorkerCore {
         if !has_records && watches.is_none() {
             return self.exec_here(index, *transaction);
         }
-        let (shard, slot) = match self.place_of_exec(&transaction, watches.as_deref()) {
-            Ok(place) => place,
-            Err(text) => {
-                self.reply_error(index, text);
-                if transaction.changes_connection(db) {
-                    self.close_after_failed_exec(index);
-                }
-                return;
-            }
-        };
+        let scripts =
+            transaction.records().filter_map(|it| Some((command::lookup(it.arg(0))?, it)));
+        let scripts = scripts.filter(|(spec, _)| super::is_script(spec));
+        let habit = scripts.map(|(spec, it)| self.habit_of(spec.name, it.arg(1))).max();
+        let place = place.filter(|_| habit != Some(Habit::Across));
+        if self.upstream.map().serving_shards().is_empty() {
+            return self.reply_error(index, respond::SLOT_NOT_SERVED);
+        } else if place.is_none() && !self.topology.has_transactions() {
+            return self
+                .reply_error(index, &format!("EXECABORT {}", &respond::NO_TRANSACTIONS[4..]));
+        }
         let Some(client) = self.clients.get(index) else { return };
         let keys =
             transaction.footprint(&self.settings.colocation_rules, client.db, watches.as_deref());
         self.census.note(self.now_us, resolved.spec.name, client.db, &keys);
         let rules = self.rules_of_scripts();
-        let body = encode_exec(&transaction, watches.as_deref(), &client.account, rules.as_deref());
+        let commands = transaction.records().map(|request| match is_script(request) {
+            true => client.account.script_body(request, rules.as_deref()),
+            false => request.raw.clone(),
+        });
+        let commands: Vec<Bytes> = commands.collect();
+        let watches = watches.iter().flat_map(|watches| &watches.versions);
+        let watches = watches.map(|(&(shard, index), &version)| (shard, Watch { index, version }));
         let kind = Kind::Write(RecordOp::Exec);
         let track = if self.tracks_now(index) { holdfast_proto::frame::flags::TRACK } else { 0 };
-        let flags = self.script_flags(!transaction.unpinned, false) | track;
+        let flags = self.script_flags(false) | track;
         // Queued HELLOs run behind the shard's part: who speaks RESP2 in the end gets no type of RESP3.
         let ends_in_resp2 = transaction.requests().any(|request| {
             request.len() > 1
@@ -485,32 +428,52 @@ impl WorkerCore {
         if ends_in_resp2 && let Some(client) = self.clients.get_mut(index) {
             client.resp3 = false;
         }
-        let sent = self.submit_for(index, resolved.index, kind, shard, slot, body, flags);
+        let (sent, across) = match place {
+            Some((shard, slot)) => {
+                let body = encode_exec(watches.map(|(_, watch)| watch), &commands);
+                let sent = self.submit_for(index, resolved.index, kind, shard, slot, body, flags);
+                (sent.map(|(reply, _)| reply), None)
+            }
+            None => {
+                let across = self.work_of(index, commands, false).zip(self.reserve_reply(index));
+                let across = across.map(|(work, asker)| (work.watching(watches), asker));
+                (across.as_ref().map(|(_, asker)| asker.reply), across)
+            }
+        };
         if let Some(client) = self.clients.get_mut(index) {
             client.resp3 = resp3;
-            client.script_reply = sent.map(|(reply, _)| reply).or(client.script_reply);
+            client.script_reply = sent.or(client.script_reply);
         }
-        let Some((reply, _)) = sent else {
+        let Some(reply) = sent else {
             if transaction.changes_connection(db) {
                 self.close_after_failed_exec(index);
             }
             return;
         };
         let rest = ExecRest::of(reply, *transaction);
-        if !rest.is_whole_answer()
-            && let Some(client) = self.clients.get_mut(index)
-        {
-            client.exec_rest = Some(Box::new(rest));
-            client.stall = Stall::Reply(reply);
+        if let Some(client) = self.clients.get_mut(index) {
+            if !rest.is_whole_answer() || habit == Some(Habit::Alone) {
+                client.stall = Stall::Reply(reply);
+            }
+            if !rest.is_whole_answer() {
+                client.exec_rest = Some(Box::new(rest));
+            }
+        }
+        if let Some((work, asker)) = across {
+            self.begin_exec(asker, resolved.index, work);
         }
     }
 
     /// The shard that a client's transaction is for, if too much waits for that already.
-    fn full_shard_of_exec(&self, index: ClientIndex) -> Option<ShardIndex> {
+    fn full_shard_of_exec(
+        &self,
+        index: ClientIndex,
+        place: Option<(ShardIndex, Slot)>,
+    ) -> Option<ShardIndex> {
         let client = self.clients.get(index).filter(|client| client.unguarded.is_none())?;
         let transaction = client.transaction.as_ref().filter(|it| !it.aborted)?;
         let has_records = transaction.queue.iter().any(|q| matches!(q, Queued::Shard(_)));
-        let (shard, _) = self.place_of_exec(transaction, client.watches.as_deref()).ok()?;
+        let (shard, _) = place?;
         (has_records && self.upstream.has_no_room(shard)).then_some(shard)
     }
 
@@ -537,8 +500,6 @@ impl WorkerCore {
             transaction.queue[position] = Queued::Refused(request, error);
         }
         self.book_local_work(index, budget.used);
-        // Without a SELECT, keys may be elsewhere.
-        self.place_transaction_again(index);
     }
 
     /// Each script goes with the rules of its user, which may have grown since it was queued.
@@ -556,24 +517,38 @@ impl WorkerCore {
         }
     }
 
-    /// The shard and lane of the record, or why there is none.
-    fn place_of_exec(
-        &self,
-        transaction: &Transaction,
-        watches: Option<&Watches>,
-    ) -> Result<(ShardIndex, Slot), &'static str> {
-        match (transaction.place, watches) {
-            _ if transaction.parted => Err(respond::CROSSSLOT),
-            (Some(place), None) => Ok(place),
-            (Some(place), Some(watches)) if watches.shard == place.0 => Ok(place),
-            (Some(_), Some(_)) => Err(respond::CROSSSLOT),
-            (None, Some(watches)) => Ok((watches.shard, watches.slot)),
-            // Nothing but SELECT and PUBLISH: any shard will do.
-            (None, None) => match self.upstream.map().serving_shards().first() {
-                Some(&shard) => Ok((shard, self.upstream.map().keyless_slot(shard))),
-                None => Err(respond::SLOT_NOT_SERVED),
-            },
+    /// The shard and lane of a client's transaction, if one shard has all that it needs.
+    fn place_of_exec(&self, index: ClientIndex) -> Option<(ShardIndex, Slot)> {
+        let (client, map) = (self.clients.get(index)?, self.upstream.map());
+        let (mut db, mut place) = (client.db, None);
+        let mut meet = |shard: ShardIndex, slot: Slot| {
+            (place.get_or_insert((shard, slot)).0 == shard).then_some(())
+        };
+        for queued in &client.transaction.as_ref()?.queue {
+            let Queued::Shard(request) = queued else { continue };
+            let Ok(Resolved { spec, handler, .. }) = Self::resolve(request) else { continue };
+            db = queued.selected().unwrap_or(db);
+            let is_for_all = |by_rule: bool| {
+                let is_code =
+                    matches!(handler, Handler::ScriptCache) && spread_of_cache(spec).is_some();
+                let is_about_more = is_code || matches!(spec.name, "flushall" | "swapdb");
+                map.has_several_shards() && (is_about_more || !by_rule && is_about_all_keys(spec))
+            };
+            match self.route(db, spec, request) {
+                _ if matches!(handler, Handler::Local(_) | Handler::Push(_)) => {}
+                Route::One { shard, slot } if !is_for_all(true) => meet(shard, slot)?,
+                Route::Keyless | Route::Invalid if !is_for_all(false) => {}
+                _ => return None,
+            }
         }
+        client
+            .watches
+            .iter()
+            .flat_map(|it| &it.slots)
+            .try_for_each(|(slot, shard)| meet(*shard, *slot))?;
+        place.or_else(|| {
+            map.serving_shards().first().map(|shard| (*shard, map.keyless_slot(*shard)))
+        })
     }
 
     /// A transaction of commands that no shard is needed for.
@@ -736,6 +711,11 @@ impl Transaction {
         self.aborted = true;
     }
 
+    /// The queued commands that shards execute.
+    fn records(&self) -> impl Iterator<Item = &RawRequest> {
+        self.queue.iter().filter(|it| matches!(it, Queued::Shard(_))).map(Queued::request)
+    }
+
     pub(super) fn requests(&self) -> impl Iterator<Item = &RawRequest> {
         self.queue.iter().map(Queued::request)
     }
@@ -747,7 +727,10 @@ impl Transaction {
         watches: Option<&Watches>,
     ) -> Footprint<'_> {
         let mut keys = Footprint::default();
-        watches.iter().flat_map(|watches| &watches.slots).for_each(|slot| keys.add_slot(*slot));
+        watches
+            .iter()
+            .flat_map(|watches| watches.slots.keys())
+            .for_each(|slot| keys.add_slot(*slot));
         for queued in &self.queue {
             let Queued::Shard(request) = queued else { continue };
             match command::resolve(request.arg(0), request.iter().nth(1)) {
@@ -859,35 +842,6 @@ impl ExecRest {
     }
 }
 
-/// The record's body as `RecordOp::Exec` says.
-fn encode_exec(
-    transaction: &Transaction,
-    watches: Option<&Watches>,
-    account: &Account,
-    rules: Option<&str>,
-) -> Bytes {
-    let count = watches.map_or(0, |watches| watches.versions.len());
-    let mut body = BytesMut::with_capacity(8 + count * 12 + transaction.bytes);
-    body.put_u16_le(count as u16);
-    for (index, version) in watches.iter().flat_map(|watches| &watches.versions) {
-        body.put_u32_le(*index);
-        body.put_u64_le(*version);
-    }
-    let records = transaction.queue.iter().filter_map(|queued| match queued {
-        Queued::Shard(request) => Some(request),
-        _ => None,
-    });
-    body.put_u32_le(records.clone().count() as u32);
-    for request in records {
-        if is_script(request) {
-            body.put_slice(&account.script_body(request, rules));
-        } else {
-            body.put_slice(&request.raw);
-        }
-    }
-    body.freeze()
-}
-
 /// What a node answered; nobody was there to ask otherwise.
 fn known(answer: Option<Bytes>) -> Bytes {
     answer.unwrap_or_else(|| {
@@ -909,12 +863,7 @@ fn is_script(request: &RawRequest) -> bool {
 
 /// By the shard's answer to a transaction, whose replies may have been too long or lost.
 fn was_executed(payload: &[u8]) -> bool {
-    let begins = |words: &str| {
-        payload.get(..words.len()).is_some_and(|it| it.eq_ignore_ascii_case(words.as_bytes()))
-    };
-    elements_of(payload).is_some()
-        || begins("-ERR the command was executed, but")
-        || begins("-ERR the transaction was executed, but")
+    elements_of(payload).is_some() || respond::is_lost(payload)
 }
 
 /// What follows the header of an array reply; `None` for a null or an error.

@@ -3,27 +3,26 @@
 //! survives a failover like any other write.
 
 use super::Resolved;
-use super::routing::Route;
-use crate::core::clients::{Client, Stall, Watches};
+use crate::core::clients::{Client, ReplyMode, Stall};
 use crate::core::index::ClientIndex;
+use crate::core::stats::NO_COMMAND;
 use crate::core::upstream::{Kind, Request};
 use crate::core::{WorkerCore, respond};
-use bytes::{Buf, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use holdfast_proto::frame::{ReadOp, Watch};
-use holdfast_proto::resp::{RawRequest, encode, parse_array};
-use std::collections::{BTreeMap, BTreeSet};
+use holdfast_proto::resp::{Args, RawRequest, encode, parse_array};
 
 /// Watched keys of a client; the record counts them in 16 bits.
 const WATCHES_MAX: usize = u16::MAX as usize;
 const TOO_MANY: &str = "ERR a connection can watch at most 65534 keys";
-const BEYOND: &str = "EXECABORT Transaction discarded because of: the watched keys are on several shards, or over 65534";
+const BEYOND: &str = "EXECABORT Transaction discarded because of: over 65534 keys are watched";
 
 /// Why not all that a client has watched can be compared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Unguarded {
     /// Keys have moved, or their shard did not answer.
     Lost,
-    /// They are too many, or on several shards.
+    /// They are too many.
     Beyond,
 }
 
@@ -38,43 +37,46 @@ impl WorkerCore {
         if client.transaction.is_some() {
             return self.refuse_nested(index, "watch", respond::WATCH_INSIDE_MULTI);
         }
-        let db = self.db_of(index);
-        let (shard, slot) = match self.route(db, resolved.spec, &request) {
-            Route::One { shard, slot } => (shard, slot),
-            Route::Unserved => {
-                self.lose_watches(index, Unguarded::Lost);
-                return self.reject(index, resolved.index, respond::SLOT_NOT_SERVED);
-            }
-            _ => {
-                self.lose_watches(index, Unguarded::Beyond);
-                return self.reject(index, resolved.index, respond::CROSSSLOT);
-            }
-        };
         if request.len() > WATCHES_MAX {
             self.lose_watches(index, Unguarded::Beyond);
             return self.reject(index, resolved.index, TOO_MANY);
         }
         let watched = self.clients.get(index).and_then(|client| client.watches.as_deref());
         // The earlier ones may only be forgotten, on a connection of a pool. To refuse this one would leave them there for good.
-        if watched
-            .is_some_and(|it| it.shard != shard || it.versions.len() + request.len() > WATCHES_MAX)
-        {
+        if watched.is_some_and(|it| it.versions.len() + request.len() > WATCHES_MAX) {
             self.lose_watches(index, Unguarded::Beyond);
         }
-        let mut keys = BytesMut::with_capacity(request.raw.len());
-        encode::array(&mut keys, request.len() - 1);
-        for key in request.iter().skip(1) {
-            encode::bulk(&mut keys, key);
+        let (db, rules, map) =
+            (self.db_of(index), &self.settings.colocation_rules, self.upstream.map());
+        let slot = rules.slot_of(db, request.arg(1));
+        let Some(shard) = map.shard_of(slot) else {
+            self.lose_watches(index, Unguarded::Lost);
+            return self.reject(index, resolved.index, respond::SLOT_NOT_SERVED);
+        };
+        let is_here = |key: &&[u8]| map.shard_of(rules.slot_of(db, key)) == Some(shard);
+        let (keys, others): (Vec<_>, Vec<_>) = request.iter().skip(1).partition(is_here);
+        // One shard after the other: the command comes again with the other keys, and only the last time has a reply.
+        let rest = (!others.is_empty()).then(|| array(&[&[request.arg(0)], &others[..]].concat()));
+        let rest = rest.and_then(|raw| Some(RawRequest { args: Args::parse(&raw).ok()?, raw }));
+        let Some(client) = self.clients.get_mut(index) else { return };
+        let (mode, mut command) = (client.reply_mode, resolved.index);
+        if rest.is_some() {
+            (client.reply_mode, command) = (ReplyMode::Off, NO_COMMAND);
         }
         let kind = Kind::Read(ReadOp::WatchVersions);
-        let body = keys.freeze();
-        let Some((reply, _)) = self.submit_for(index, resolved.index, kind, shard, slot, body, 0)
-        else {
-            return self.lose_watches(index, Unguarded::Lost);
-        };
-        if let Some(client) = self.clients.get_mut(index) {
-            // EXEC must have the versions when it leaves.
-            client.stall = Stall::Reply(reply);
+        let sent = self.submit_for(index, command, kind, shard, slot, array(&keys), 0);
+        let Some(client) = self.clients.get_mut(index) else { return };
+        client.reply_mode = mode;
+        // EXEC must have the versions when it leaves.
+        match (sent, rest) {
+            (Some((reply, _)), Some(rest)) => self.clients.park(index, rest, Stall::Reply(reply)),
+            (Some((reply, _)), None) => client.stall = Stall::Reply(reply),
+            (None, rest) => {
+                client.lose_watches(Unguarded::Lost);
+                if rest.is_some() {
+                    self.reply_error(index, respond::SHARD_DOWN);
+                }
+            }
         }
     }
 
@@ -92,23 +94,19 @@ impl WorkerCore {
         request: &Request,
         mut payload: &[u8],
     ) {
-        let Request { shard, slot, db, .. } = *request;
+        let Request { shard, db, .. } = *request;
         if let Some(client) = self.clients.get_mut(index) {
-            let watches = client.watches.get_or_insert_with(|| {
-                Box::new(Watches { shard, slot, versions: BTreeMap::new(), slots: BTreeSet::new() })
-            });
+            let watches = client.watches.get_or_insert_default();
             let mut keys = smallvec::SmallVec::new();
-            if parse_array(&request.body, &mut keys).is_ok() {
-                let rules = &self.settings.colocation_rules;
-                watches.slots.extend(keys.iter().map(|key| rules.slot_of(db, key)));
-            }
-            if watches.shard != shard {
-                client.lose_watches(Unguarded::Lost);
-            } else {
+            let slots = parse_array(&request.body, &mut keys).map_or(&[][..], |_| &keys).iter();
+            let mut slots = slots.map(|key| self.settings.colocation_rules.slot_of(db, key));
+            if slots.all(|slot| *watches.slots.entry(slot).or_insert(shard) == shard) {
                 while payload.len() >= 12 {
                     let (index, version) = (payload.get_u32_le(), payload.get_u64_le());
-                    watches.add(Watch { index, version });
+                    watches.add(shard, Watch { index, version });
                 }
+            } else {
+                client.lose_watches(Unguarded::Lost);
             }
         }
         self.clients.weigh(index);
@@ -120,6 +118,12 @@ impl WorkerCore {
         }
         self.reply_with(index, encode::ok);
     }
+}
+
+fn array(words: &[&[u8]]) -> Bytes {
+    let mut out = BytesMut::new();
+    encode::command(&mut out, words.iter().copied());
+    out.freeze()
 }
 
 impl Client {

@@ -515,7 +515,7 @@ fn streams_are_routed_by_their_keys() {
     let client = world.client();
     let keys = [1, 2].map(|shard| key_of_shard(shard, 2));
     world.send(client, &format!("XREADGROUP GROUP g c STREAMS {} {} 0 0", keys[0], keys[1]));
-    assert!(world.told(client).starts_with("-CROSSSLOT"));
+    assert!(world.told(client).contains(respond::NO_TRANSACTIONS));
     for command in ["XREAD STREAMS", "XREADGROUP GROUP STREAMS c STREAMS"] {
         world.send(client, &format!("{command} {} 0", keys[1]));
         let sent = world.received_one(1);

@@ -153,7 +153,7 @@ fn an_open_transaction_follows_its_keys_unless_they_part() {
     world.send(other, "EXEC");
     assert_eq!(world.received_one(1).header().op, RecordOp::Exec);
     assert!(world.received(0).is_empty());
-    assert!(world.told(other).contains("-CROSSSLOT"));
+    assert!(world.told(other).contains("once the rolling upgrade has ended"));
 }
 
 #[test]

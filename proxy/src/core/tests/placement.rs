@@ -1,4 +1,4 @@
-//! Co-location rules, command profiles, strict-multi-key.
+//! Co-location rules and command profiles.
 
 use super::*;
 
@@ -56,9 +56,9 @@ fn a_database_is_on_one_shard() {
     let shard = link as u32 % 3 + 1;
     let away = key_of_shard(shard % 3 + 1, 3);
     world.send(third, &format!("MOVE {away} 3\nCOPY {away} {away} DB 3\nSWAPDB 0 3"));
-    let crossslot = format!("-{}\r\n", crate::core::respond::CROSSSLOT);
+    let refusal = format!("-{}\r\n", crate::core::respond::NO_TRANSACTIONS);
     let told = world.told(third);
-    assert!(told.starts_with(&crossslot.repeat(2)), "{told}");
+    assert!(told.starts_with(&refusal.repeat(2)), "{told}");
     assert!(told.contains("SWAPDB is not possible"), "{told}");
 }
 
@@ -111,7 +111,7 @@ fn a_rule_for_a_database_lets_nothing_through_that_is_about_other_shards() {
     for commands in queued.into_iter().chain([format!("COPY {away} {away} DB 0 DB 3")]) {
         let client = world.client();
         world.send(client, &commands);
-        assert!(world.told(client).contains("-CROSSSLOT"), "{commands}");
+        assert!(world.told(client).contains("once the rolling upgrade has ended"), "{commands}");
     }
     assert!(received(&mut world).iter().all(Vec::is_empty));
 }
@@ -149,18 +149,6 @@ fn clients_do_not_change_rules_and_profiles() {
         let told = world.told(client);
         assert!(told.contains("only the operator may change it"), "{told}");
     }
-}
-
-#[test]
-fn strict_multi_key_refuses_what_would_be_split() {
-    let (a, b) = (key_of_shard(1, 3), key_of_shard(2, 3));
-    let mut world = with_settings(&[("strict-multi-key", "yes")]);
-    let client = world.client();
-    let crossslot = format!("-{}\r\n", crate::core::respond::CROSSSLOT);
-    world.send(client, &format!("MSET {a} 1 {b} 2\nDEL {a} {b}"));
-    assert_eq!(world.told(client), crossslot.repeat(2));
-    world.send(client, &format!("MGET {a} {b}"));
-    assert_eq!(world.told(client), "");
 }
 
 #[test]

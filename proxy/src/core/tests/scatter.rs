@@ -82,13 +82,13 @@ fn keys_of_one_shard_are_not_split() {
 }
 
 #[test]
-fn other_commands_over_slots_are_refused() {
+fn other_commands_over_shards_are_refused_during_the_upgrade() {
     let (a, b) = (key_of_shard(1, 2), key_of_shard(2, 2));
     let command = format!("RENAME {a} {b}\nSINTERSTORE {a} {b}");
     let mut world = World::new(2);
     let client = world.client();
     world.send(client, &command);
-    let error = format!("-{}\r\n", respond::CROSSSLOT);
+    let error = format!("-{}\r\n", respond::NO_TRANSACTIONS);
     assert_eq!(world.told(client), error.repeat(2));
     let mut world = World::new(1);
     let client = world.client();
@@ -122,7 +122,7 @@ fn keys_in_several_slots_of_one_shard_are_one_record() {
     // What may read keys of another shard is refused.
     for command in [format!("SORT {a} BY w_*"), format!("SORT_RO {a} GET # GET w_{{{other}}}*")] {
         world.send(client, &command);
-        assert_eq!(world.told(client), format!("-{}\r\n", respond::CROSSSLOT), "{command}");
+        assert_eq!(world.told(client), format!("-{}\r\n", respond::NO_TRANSACTIONS), "{command}");
     }
     world.send(client, &format!("SORT {a} BY nosort GET #"));
     assert_matches!(world.received_one(1), Received::Write { .. });

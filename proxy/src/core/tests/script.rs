@@ -32,7 +32,7 @@ fn a_script_goes_to_the_shard_of_its_keys_and_keeps_to_their_slot() {
     world.send(client, &format!("EVAL {BODY} 2 {a} {b}"));
     world.reply(1, &sent[0], ":1\r\n");
     world.reply(1, &sent[1], ":2\r\n");
-    assert_eq!(world.told(client), format!(":1\r\n:2\r\n-{}\r\n", respond::CROSSSLOT));
+    assert_eq!(world.told(client), format!(":1\r\n:2\r\n-{}\r\n", respond::NO_TRANSACTIONS));
     let (other, both) = (world.client(), format!("EVAL {BODY} 2 {b} {}", keys_of_shard(2, 2)[1]));
     world.send(other, &both);
     let sent = world.received_one(1);

@@ -92,11 +92,11 @@ fn a_read_whose_keys_part_under_way_becomes_a_snapshot() {
 }
 
 #[test]
-fn what_writes_waits_or_makes_up_keys_is_refused() {
+fn what_writes_waits_or_makes_up_keys_is_no_snapshot() {
     let (mut world, client, [a, b]) = two_shards();
     world.send(client, &format!("SINTERSTORE {a} {b}\nXREAD BLOCK 1 STREAMS {a} {b} 0 0"));
     world.send(client, &format!("SORT_RO {a} BY w*"));
-    assert_eq!(world.told(client), format!("-{}\r\n", respond::CROSSSLOT).repeat(3));
+    assert_eq!(world.told(client), format!("-{}\r\n", respond::NO_TRANSACTIONS).repeat(3));
 }
 
 #[test]

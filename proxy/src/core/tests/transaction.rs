@@ -162,7 +162,7 @@ fn watch(world: &mut World, client: ClientKey, key: &str, link: usize) {
 
 #[test]
 fn no_transaction_goes_unguarded_behind_a_watch_that_has_failed() {
-    let (one, two) = (key_of_shard(1, 2), key_of_shard(2, 2));
+    let one = key_of_shard(1, 2);
     let mut world = World::new(2);
     let client = world.client();
     let transaction = format!("MULTI\nINCR {one}\nEXEC");
@@ -170,32 +170,8 @@ fn no_transaction_goes_unguarded_behind_a_watch_that_has_failed() {
     let sent = world.received_one(0);
     world.reply(0, &sent, "-CLUSTERDOWN\r\n");
     assert_eq!(world.told(client), "-CLUSTERDOWN\r\n+OK\r\n+QUEUED\r\n*-1\r\n");
-    for end in ["*-1\r\n", "or over 65534\r\n"] {
-        world.send(client, &format!("WATCH {one} {two}\n{transaction}"));
-        let told = world.told(client);
-        assert!(told.starts_with("-CROSSSLOT") && told.ends_with(end), "{told}");
-    }
-    assert!(world.received(0).is_empty());
-}
 
-#[test]
-fn a_forgotten_watch_on_another_shard_costs_one_try() {
-    let (one, two) = (key_of_shard(1, 2), key_of_shard(2, 2));
-    let mut world = World::new(2);
-    let client = world.client();
-    let transaction = format!("MULTI\nINCR {two}\nEXEC");
-    for _ in 0..2 {
-        watch(&mut world, client, &one, 0);
-        watch(&mut world, client, &two, 1);
-        world.send(client, &transaction);
-        assert_eq!(world.told(client), "+OK\r\n+QUEUED\r\n*-1\r\n");
-        watch(&mut world, client, &two, 1);
-        world.send(client, &transaction);
-        let exec = world.received_one(1);
-        assert_eq!(exec_body(&exec).0, 1);
-        world.reply(1, &exec, "*1\r\n:1\r\n");
-        world.told(client);
-    }
+    assert!(world.received(0).is_empty());
 }
 
 #[test]
@@ -228,7 +204,7 @@ fn it_is_one_record_for_all_slots_of_a_shard() {
 }
 
 #[test]
-fn over_several_slots_it_is_refused_only_on_several_shards() {
+fn over_several_shards_it_is_refused_during_the_upgrade() {
     let (one, two) = (key_of_shard(1, 2), key_of_shard(2, 2));
     let commands = format!("MULTI\nSET {one} 1\nSET {two} 1\nEXEC");
     let mut world = World::new(2);
@@ -236,7 +212,7 @@ fn over_several_slots_it_is_refused_only_on_several_shards() {
     world.send(client, &commands);
     assert_eq!(
         world.told(client),
-        format!("+OK\r\n+QUEUED\r\n-{}\r\n-{}\r\n", respond::CROSSSLOT, respond::EXECABORT)
+        format!("+OK\r\n+QUEUED\r\n+QUEUED\r\n-EXECABORT {}\r\n", &respond::NO_TRANSACTIONS[4..])
     );
     let mut world = World::new(1);
     let client = world.client();
@@ -275,7 +251,6 @@ fn exec_waits_for_what_a_node_tells_of_subscribers() {
     assert!(world.told(client).ends_with(&format!("-{}\r\n", respond::EXECABORT)));
 }
 
-/// Simulation, `--messages` seed 2: it said CROSSSLOT.
 #[test]
 fn without_shards_a_transaction_without_keys_is_not_served() {
     let mut world = World::with(v1::Topology { shards: Vec::new(), ..topology(1, "") });

@@ -10,6 +10,7 @@ use holdfast_proto::command;
 use holdfast_proto::frame::{RecordOp, UnblockReason};
 use holdfast_proto::resp::parse_array;
 use holdfast_proto::slot::Slot;
+use holdfast_proto::transaction::split_peek;
 use smallvec::SmallVec;
 
 impl Upstream {
@@ -152,9 +153,10 @@ pub(super) fn blocked_bytes(request: &Request) -> usize {
     if request.was_blocked { request.body.len() + REQUEST_OVERHEAD_BYTES } else { 0 }
 }
 
-pub(super) fn may_block(request: &Request) -> bool {
+pub(crate) fn may_block(request: &Request) -> bool {
     let mut args = SmallVec::<&[u8], 8>::new();
-    let spec =
-        parse_array(&request.body, &mut args).ok().and_then(|_| command::lookup(args.first()?));
+    let spec = parse_array(&request.body, &mut args)
+        .ok()
+        .and_then(|_| command::lookup(split_peek(&args).1.first()?));
     request.kind == Kind::Write(RecordOp::Command) && spec.is_some_and(|spec| spec.is_blocking())
 }

@@ -148,7 +148,7 @@ impl Upstream {
         }
     }
 
-    pub(super) fn has_respite(&self) -> bool {
+    pub(crate) fn has_respite(&self) -> bool {
         self.now_us < self.respite_us
     }
 
@@ -475,7 +475,7 @@ impl Upstream {
             }
             (Kind::Read(ReadOp::Command), Owner::Client(_)) => drop(self.take_out(index)),
             (Kind::Read(ReadOp::Command), Owner::Scatter { .. })
-            | (Kind::Read(_), Owner::Snapshot { .. }) => {
+            | (Kind::Read(_), Owner::Snapshot { .. } | Owner::Wait { .. }) => {
                 let ended = Box::new(self.take_out(index));
                 self.events.push(Event::GivenUp(ended, respond::SHARD_DOWN));
             }

@@ -33,6 +33,7 @@ mod request;
 mod router;
 mod session;
 
+pub(crate) use blocked::may_block;
 pub use moments::LatestMoment;
 pub(crate) use request::{Asker, Handle, Kind, Owner, Request};
 pub use router::Outage;
@@ -293,7 +294,7 @@ impl Upstream {
         }
         let request = self.requests.get(index);
         let full = self.router.shards[request.shard].out_of_room_since_us.is_some();
-        let needs_room = matches!(request.kind, Kind::Write(RecordOp::Command | RecordOp::Exec))
+        let needs_room = matches!(request.kind, Kind::Write(op) if op.has_commands())
             && request.attempts == 0
             && request.owner != Owner::Nobody;
         let error = if full && needs_room {
@@ -393,6 +394,15 @@ impl Upstream {
         let request = self.requests.get_mut(index);
         if matches!(request.kind, Kind::Read(_)) {
             return;
+        }
+        if matches!(request.kind, Kind::Write(op) if op.is_round()) {
+            // Behind a write that waits for a lock it might wait for itself.
+            let is_free = |slot: &Slot| {
+                self.router.shard_of(*slot) == Some(request.shard)
+                    && self.lanes.lane(*slot).unanswered.is_empty()
+            };
+            let mut slots = migration::slots(request.slot.get().into()..=u32::MAX);
+            request.slot = slots.find(is_free).unwrap_or(request.slot);
         }
         request.seq = self.lanes.take_seq(request.slot);
         request.worker = self.lanes.worker;

@@ -151,8 +151,13 @@ impl Kind {
     pub(super) fn has_keys(self) -> bool {
         matches!(
             self,
-            Self::Write(RecordOp::Command | RecordOp::Exec)
-                | Self::Read(ReadOp::Command | ReadOp::WatchVersions | ReadOp::Snapshot)
+            Self::Write(
+                RecordOp::Command
+                    | RecordOp::Exec
+                    | RecordOp::Lock
+                    | RecordOp::Commit
+                    | RecordOp::Settle
+            ) | Self::Read(ReadOp::Command | ReadOp::WatchVersions | ReadOp::Snapshot)
         )
     }
 }

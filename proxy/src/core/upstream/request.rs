@@ -65,6 +65,24 @@ pub(crate) enum Owner {
         part: u32,
         asker: Asker,
     },
+    /// A round of a transaction over shards.
+    Transaction {
+        number: u64,
+        part: u32,
+        /// Only of the round that executes the client's scripts.
+        asker: Option<Asker>,
+    },
+    /// A step in settling one that has stalled, at the shard of this slot.
+    Recovery {
+        number: u64,
+        slot: u32,
+    },
+    /// One key of a command that may wait for keys of several shards.
+    Wait {
+        round: u32,
+        part: u32,
+        asker: Asker,
+    },
     /// One part of a command that went to several shards.
     Scatter {
         index: u32,
@@ -78,9 +96,15 @@ impl Owner {
     /// The client that gets an answer made of this one.
     pub(crate) fn asker(self) -> Option<Asker> {
         match self {
-            Self::Client(asker) | Self::Snapshot { asker, .. } => Some(asker),
-            Self::Scatter { asker, .. } => asker,
-            Self::Nobody | Self::Lookup { .. } | Self::Inquiry { .. } | Self::Queued { .. } => None,
+            Self::Client(asker) | Self::Snapshot { asker, .. } | Self::Wait { asker, .. } => {
+                Some(asker)
+            }
+            Self::Scatter { asker, .. } | Self::Transaction { asker, .. } => asker,
+            Self::Nobody
+            | Self::Recovery { .. }
+            | Self::Lookup { .. }
+            | Self::Inquiry { .. }
+            | Self::Queued { .. } => None,
         }
     }
 }

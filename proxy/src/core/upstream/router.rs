@@ -141,8 +141,12 @@ impl Router {
 
     /// Of these, the ones that have a primary as far as is known.
     pub(crate) fn shards_up(&self) -> Vec<ShardIndex> {
-        let is_up = |shard: &&ShardIndex| self.shards[**shard].down_since_us.is_none();
-        self.serving.iter().filter(is_up).copied().collect()
+        self.serving.iter().copied().filter(|shard| !self.is_down(*shard)).collect()
+    }
+
+    /// Whether the shard is known to have no primary that answers.
+    pub(crate) fn is_down(&self, shard: ShardIndex) -> bool {
+        self.shards[shard].down_since_us.is_some()
     }
 
     /// Is there more than one shard, so that keys may be apart?

@@ -254,7 +254,7 @@ pub fn describe(view: &ClusterView, plan: &BeginResharding) -> Vec<String> {
         },
     ));
     if view.topology.shards.len() == 1 {
-        steps.push("atomic writes, transactions and scripts with keys on two shards are then refused with CROSSSLOT: see docs/multi-key.md".to_owned());
+        steps.push("commands, transactions and scripts with keys on two shards then take three commits instead of one: see docs/multi-key.md".to_owned());
     }
     steps
 }

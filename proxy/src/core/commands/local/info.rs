@@ -239,6 +239,7 @@ impl WorkerCore {
             ("acl_access_denied_cmd", stats.denied_commands.to_string()),
             ("acl_access_denied_key", stats.denied_keys.to_string()),
             ("acl_access_denied_channel", stats.denied_channels.to_string()),
+            ("cross_shard_transactions", stats.cross_shard_transactions.to_string()),
             ("total_error_replies", stats.errors.values().sum::<u64>().to_string()),
             ("total_reads_processed", shards.sum("commands_read").to_string()),
             ("total_writes_processed", shards.sum("commands_written").to_string()),

@@ -8,7 +8,8 @@ use bytes::{Bytes, BytesMut};
 use holdfast_proto::command;
 use holdfast_proto::resp::{RawRequest, encode};
 use holdfast_proto::slot::Slot;
-use holdfast_proto::snapshot_read::{Step, TOO_LARGE, Trailer, VALUES_BYTES_MAX, Version};
+use holdfast_proto::snapshot_read::{Step, Trailer, Version};
+use holdfast_proto::transaction::{TOO_LARGE, VALUES_BYTES_MAX};
 use std::collections::BTreeMap;
 
 pub(super) struct Attempt {

@@ -4,6 +4,9 @@
 //! with more patience. The client's next command waits: it must not see an older state than a repeated attempt does.
 
 mod attempt;
+mod group;
+
+pub(crate) use group::Group;
 
 use super::Resolved;
 use super::local::Handler;
@@ -13,12 +16,16 @@ use crate::core::stats::NO_COMMAND;
 use crate::core::upstream::{Asker, Draft, Handle, Kind, Owner};
 use crate::core::{WorkerCore, respond};
 use attempt::{Attempt, Next};
+use group::Member;
 use holdfast_proto::frame::ReadOp;
 use holdfast_proto::resp::RawRequest;
-use holdfast_proto::snapshot_read::{self, Step, Trailer};
+use holdfast_proto::snapshot_read::{Step, Trailer};
+use holdfast_proto::transaction::{TOO_LARGE, VALUES_BYTES_MAX};
 
 /// The longest hold, by the number of conflicts so far; the last one repeats. A hold mostly ends after a round trip.
 const HOLDS_MS: [u8; 9] = [0, 0, 2, 4, 8, 16, 32, 64, 128];
+/// After so many the read takes locks, as a transaction: holds do not help against keys that other transactions lock.
+const CONFLICTS_MAX: usize = 4;
 /// Those that a move of slots has spoilt count too.
 const ATTEMPTS_MAX: u32 = 32;
 /// A shard's answer that is kept even when the reads under way hold the clients' whole budget.
@@ -26,9 +33,11 @@ pub(super) const SHORT_BYTES: usize = 16 * 1024;
 pub(super) const NO_ROOM: &[u8] =
     b"-TRYAGAIN Too many large reads over several shards are under way\r\n";
 
-/// One such command.
+/// One such command, or a [`group`] of them.
 pub(crate) struct SnapshotRead {
+    /// Of the first.
     asker: Asker,
+    members: Vec<Member>,
     resolved: Resolved,
     request: RawRequest,
     db: u16,
@@ -49,7 +58,7 @@ impl SnapshotRead {
 
 /// With all values that may be fetched for it. A node closes the link on which a longer one comes.
 fn fits_a_frame(request: &RawRequest) -> bool {
-    request.raw.len() + snapshot_read::VALUES_BYTES_MAX <= super::routing::BODY_BYTES_MAX
+    request.raw.len() + VALUES_BYTES_MAX <= super::routing::BODY_BYTES_MAX
 }
 
 impl WorkerCore {
@@ -70,17 +79,19 @@ impl WorkerCore {
         request: RawRequest,
     ) {
         if !fits_a_frame(&request) {
-            return self.reject(index, resolved.index, snapshot_read::TOO_LARGE);
+            return self.reject(index, resolved.index, TOO_LARGE);
         }
-        let attempt = Attempt::new(&self.locator(), self.db_of(index), resolved, &request);
-        let Some(attempt) = attempt else {
-            return self.reject(index, resolved.index, respond::SLOT_NOT_SERVED);
-        };
         let is_stuck = |shard: &ShardIndex| {
             self.upstream.has_no_room(*shard) || self.is_overdue(index, *shard)
         };
+        let is_needed = |shard: &ShardIndex| {
+            let attempt = Attempt::new(&self.locator(), self.db_of(index), resolved, &request);
+            attempt.is_some_and(|it| {
+                it.slots().any(|slot| self.upstream.map().shard_of(slot) == Some(*shard))
+            })
+        };
         let stuck =
-            attempt.slots().filter_map(|slot| self.upstream.map().shard_of(slot)).find(is_stuck);
+            self.upstream.map().serving_shards().iter().copied().filter(is_stuck).find(is_needed);
         if let Some(shard) = stuck {
             return self.park_for_shard(index, shard, request);
         }
@@ -88,8 +99,10 @@ impl WorkerCore {
         let Some(client) = self.clients.get_mut(index) else { return };
         let asker =
             Asker { client: index, generation: client.generation, reply: client.expect_reply() };
-        self.begin_snapshot(asker, resolved, request, attempt);
-        self.stall_for_last_reply(index);
+        self.add_to_group(asker, resolved, request);
+        if resolved.spec.name != "mget" {
+            self.close_group();
+        }
     }
 
     /// A move has parted the keys of a read that was sent to one shard. `None`: a later command of its client may
@@ -101,23 +114,22 @@ impl WorkerCore {
         request: RawRequest,
     ) -> Option<()> {
         let client = self.clients.of_generation(asker.client, asker.generation);
-        let db =
-            client.filter(|client| client.is_last_reply(asker.reply) && fits_a_frame(&request))?.db;
-        let attempt = Attempt::new(&self.locator(), db, resolved, &request)?;
-        self.begin_snapshot(asker, resolved, request, attempt);
+        client.filter(|client| client.is_last_reply(asker.reply) && fits_a_frame(&request))?;
+        self.begin_snapshot(vec![(asker, request.clone())], resolved, request);
         Some(())
     }
 
-    fn begin_snapshot(
-        &mut self,
-        asker: Asker,
-        resolved: Resolved,
-        request: RawRequest,
-        attempt: Attempt,
-    ) {
+    /// `request` has the keys of all members.
+    fn begin_snapshot(&mut self, members: Vec<Member>, resolved: Resolved, request: RawRequest) {
+        let asker = members[0].0;
         let Some(client) = self.clients.get(asker.client) else { return };
+        let Some(attempt) = Attempt::new(&self.locator(), client.db, resolved, &request) else {
+            let error = respond::error_bytes(respond::SLOT_NOT_SERVED);
+            return self.answer_members(&members, resolved, self.now_us, &error);
+        };
         let index = self.snapshot_reads.insert(SnapshotRead {
             asker,
+            members,
             resolved,
             request,
             db: client.db,
@@ -189,6 +201,9 @@ impl WorkerCore {
 
     fn retry_snapshot(&mut self, index: usize) {
         let read = &self.snapshot_reads[index];
+        if read.conflicts >= CONFLICTS_MAX && self.topology.has_transactions() {
+            return self.read_under_locks(read.asker, index, read.request.raw.clone());
+        }
         let error = match Attempt::new(&self.locator(), read.db, read.resolved, &read.request) {
             _ if read.attempts == ATTEMPTS_MAX => respond::NO_SNAPSHOT,
             None => respond::SLOT_NOT_SERVED,
@@ -209,13 +224,29 @@ impl WorkerCore {
         read
     }
 
-    fn finish_snapshot(&mut self, index: usize, reply: &[u8]) {
-        let SnapshotRead { asker, resolved, request, begun_us, .. } = self.remove_snapshot(index);
-        self.stats.count_answer(resolved.index, self.now_us - begun_us, reply);
-        self.clients.answer(asker.client, asker.reply, reply);
-        // No primary has noted the reader.
-        if self.tracking_flag(asker.client, resolved.spec) != 0 || self.is_overtaken(asker) {
-            self.invalidate_read(asker, &request.raw);
+    pub(super) fn finish_snapshot(&mut self, index: usize, reply: &[u8]) {
+        let SnapshotRead { members, resolved, begun_us, .. } = self.remove_snapshot(index);
+        self.answer_members(&members, resolved, begun_us, reply);
+    }
+
+    fn answer_members(
+        &mut self,
+        members: &[Member],
+        resolved: Resolved,
+        begun_us: u64,
+        reply: &[u8],
+    ) {
+        for ((asker, request), reply) in members.iter().zip(group::shares(members, reply)) {
+            self.stats.count_answer(resolved.index, self.now_us - begun_us, &reply);
+            if !self.clients.is_connected(*asker) {
+                continue;
+            }
+            self.clients.answer(asker.client, asker.reply, &reply);
+            // No primary has noted the reader.
+            let is_tracked = self.tracking_flag(asker.client, resolved.spec) != 0;
+            if is_tracked || self.is_overtaken(*asker) {
+                self.invalidate_read(*asker, &request.raw);
+            }
         }
     }
 }

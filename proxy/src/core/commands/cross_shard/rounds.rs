@@ -1,0 +1,655 @@
+//! One transaction over shards, as its proxy conducts it: `Lock` at the participants, `Commit` at the home, `Finish` at the
+//! participants.
+//!
+//! Until `Commit` is sent the proxy may abort by itself. From then on only the home knows. Whatever is given up here is left
+//! to [`super::recovery`], which the shards ask for.
+
+use super::Purpose;
+use super::plan::{Lessons, Plan, Work};
+use crate::core::commands::exec_body::encode_exec;
+use crate::core::index::ShardIndex;
+use crate::core::upstream::{Asker, Owner};
+use crate::core::{WorkerCore, respond};
+use bytes::{Bytes, BytesMut};
+use holdfast_proto::frame::{RecordOp, flags};
+use holdfast_proto::resp::encode;
+use holdfast_proto::transaction::answer::Outcome;
+use holdfast_proto::transaction::{
+    self, Answer, Changes, Commit, Committed, Id, Loan, Lock, Obstacle, Participant, Rank,
+    VALUES_BYTES_MAX, Watch,
+};
+use holdfast_proto::v1;
+use std::collections::BTreeSet;
+
+/// For all locks to come. It doubles each time that it was not enough, up to 8 s.
+const PATIENCE_MS: u32 = 250;
+const DOUBLINGS_MAX: u32 = 5;
+/// After so many conflicts, or runs that lacked keys, a transaction's locks are urgent.
+const SETBACKS_BEFORE_URGENT: u32 = 3;
+/// The pause after a conflict is random, and doubles up to this.
+const PAUSE_US_MAX: u64 = 64_000;
+/// A script may find so many times that it needs keys which follow from those that it has.
+const RUNS_MAX: u32 = 1_000;
+/// A shard that would lend more than this becomes the home instead, once.
+const LIGHT_LOAN_BYTES: usize = 64 << 10;
+
+const STAYED_LOCKED: &str =
+    "TRYAGAIN Keys on several shards stayed locked; the command was not executed";
+const TOO_DEEP: &str =
+    "ERR The script goes from key to key on other shards too often; nothing was executed";
+const REPLY_LOST: &str =
+    "ERR the transaction was executed, but a shard has no primary or has lost its reply";
+const DISCARDED: &[u8] = b"-EXECABORT Transaction discarded because of: ";
+
+pub(super) struct Transaction {
+    asker: Asker,
+    purpose: Purpose,
+    work: Work,
+    lessons: Lessons,
+    /// The home is where it stays, however much the others lend.
+    is_home_fixed: bool,
+    plan: Plan,
+    /// Under which the plan was made.
+    layout: u64,
+    /// Of the present attempt.
+    id: Id,
+    /// The slots that name the parts which may be locked under that id.
+    locked: BTreeSet<u32>,
+    loans_bytes: usize,
+    phase: Phase,
+    phase_us: u64,
+    /// From when its hold deadline counts.
+    begun_us: u64,
+    setbacks: u32,
+    timeouts: u32,
+    runs: u32,
+}
+
+enum Phase {
+    /// Its client's earlier commands are not all answered.
+    Behind,
+    Queued,
+    Paused {
+        until_us: u64,
+    },
+    Locking {
+        /// By part; `None` until it has locked.
+        loans: Vec<Option<Loan>>,
+        unanswered: usize,
+        /// Parts that are asked again at the next tick.
+        waiting: Vec<usize>,
+        /// The attempt has failed, and ends when all have answered.
+        setback: Option<Setback>,
+    },
+    Committing,
+    Finishing {
+        /// By part.
+        replies: Vec<Bytes>,
+        changes: Vec<Changes>,
+        unanswered: usize,
+        /// Some part may not have finished.
+        is_open: bool,
+    },
+}
+
+/// Why an attempt ends.
+enum Setback {
+    /// Another is made soon.
+    Again,
+    /// Likewise, but it has lost against another transaction.
+    Conflict,
+    /// That shard is to be the home.
+    Heavy(ShardIndex),
+    /// The client is told this.
+    Reply(Bytes),
+}
+
+impl Transaction {
+    fn rank(&self) -> Rank {
+        let is_urgent = self.setbacks + self.runs >= SETBACKS_BEFORE_URGENT;
+        self.plan.rank.max(if is_urgent { Rank::Urgent } else { Rank::Ordinary })
+    }
+
+    fn patience_ms(&self) -> u32 {
+        PATIENCE_MS << self.timeouts.min(DOUBLINGS_MAX)
+    }
+
+    fn changed_watch(&self) -> Setback {
+        let mut reply = BytesMut::new();
+        encode::null_array(&mut reply, self.work.flags & flags::RESP3 != 0);
+        Setback::Reply(reply.freeze())
+    }
+
+    fn setback_by(&self, obstacle: Obstacle) -> Setback {
+        match obstacle {
+            Obstacle::Aborted | Obstacle::Reserved => Setback::Again,
+            Obstacle::Conflict | Obstacle::Wait => Setback::Conflict,
+            Obstacle::Watch => self.changed_watch(),
+            Obstacle::TooLarge => failure(transaction::TOO_LARGE),
+        }
+    }
+
+    fn lock(&self, part: usize) -> Lock {
+        let of = &self.plan.parts[part];
+        let is_home = part == 0;
+        let loan_bytes_max = if self.is_home_fixed { VALUES_BYTES_MAX } else { LIGHT_LOAN_BYTES };
+        Lock {
+            id: Some(self.id),
+            slot: of.slot,
+            rank: self.rank().into(),
+            patience_ms: self.patience_ms(),
+            watches: of
+                .watches
+                .iter()
+                .map(|it| Watch { index: it.index, version: it.version })
+                .collect(),
+            commands: if is_home { encode_exec(std::iter::empty(), &[]) } else { of.body(&[]) },
+            is_single: self.work.is_single,
+            claims: if is_home { of.all_claims(self.work.db) } else { of.claims.clone() },
+            patterns: if is_home { Vec::new() } else { self.lessons.patterns.clone() },
+            loan_bytes_max: loan_bytes_max as u32,
+        }
+    }
+}
+
+fn failure(error: &str) -> Setback {
+    Setback::Reply(respond::error_bytes(error))
+}
+
+pub(super) fn outcome_of(payload: &[u8]) -> Option<Outcome> {
+    transaction::decode::<Answer>(payload)?.outcome
+}
+
+fn obstacle(number: i32) -> Obstacle {
+    Obstacle::try_from(number).unwrap_or_default()
+}
+
+impl WorkerCore {
+    pub(super) fn begin_transaction(
+        &mut self,
+        asker: Asker,
+        purpose: Purpose,
+        work: Work,
+        home: Option<ShardIndex>,
+    ) {
+        let lessons = Lessons::with_home(home);
+        let plan = match Plan::new(&self.locator(), &work, &lessons) {
+            Ok(plan) => plan,
+            Err(error) => {
+                return self.deliver_across(
+                    asker,
+                    purpose,
+                    &work,
+                    self.now_us,
+                    &respond::error_bytes(error),
+                );
+            }
+        };
+        let held_us = self.clients.get(asker.client).and_then(|client| client.held_since_us);
+        let number = self.cross_shard.next_number();
+        let transaction = Transaction {
+            asker,
+            purpose,
+            work,
+            lessons,
+            is_home_fixed: home.is_some(),
+            plan,
+            layout: self.cross_shard.layout,
+            id: Id::default(),
+            locked: BTreeSet::new(),
+            loans_bytes: 0,
+            phase: Phase::Behind,
+            phase_us: self.now_us,
+            begun_us: held_us.unwrap_or(self.now_us),
+            setbacks: 0,
+            timeouts: 0,
+            runs: 0,
+        };
+        self.stats.cross_shard_transactions += 1;
+        self.cross_shard.transactions.insert(number, transaction);
+        self.queue_if_first(number);
+    }
+
+    /// Whether this worker is still at work on that attempt.
+    pub(super) fn conducts(&self, id: Id) -> bool {
+        id.worker == self.worker().0 && self.cross_shard.transactions.values().any(|it| it.id == id)
+    }
+
+    fn transaction(&mut self, number: u64) -> &mut Transaction {
+        self.cross_shard.transactions.get_mut(&number).expect("it ends after its last answer")
+    }
+
+    fn enter(&mut self, number: u64, phase: Phase) {
+        let now_us = self.now_us;
+        let transaction = self.transaction(number);
+        (transaction.phase, transaction.phase_us) = (phase, now_us);
+    }
+
+    fn queue_if_first(&mut self, number: u64) {
+        let transaction = &self.cross_shard.transactions[&number];
+        let client =
+            self.clients.of_generation(transaction.asker.client, transaction.asker.generation);
+        if client.is_some_and(|client| !client.is_first_reply(transaction.asker.reply)) {
+            return self.upstream.hurry_up();
+        }
+        let keys = std::mem::take(&mut self.transaction(number).plan.keys);
+        self.enter(number, Phase::Queued);
+        if self.cross_shard.queue.join(number, keys) {
+            self.attempt(number);
+        }
+    }
+
+    /// Those behind it begin later: each may end at once, and there may be thousands.
+    fn leave_queue(&mut self, number: u64) {
+        for next in self.cross_shard.queue.leave(number) {
+            self.enter(next, Phase::Paused { until_us: 0 });
+            self.cross_shard.ready.push(next);
+        }
+    }
+
+    /// Begins one whose turn has come; false if there is none.
+    pub(crate) fn begin_ready_transaction(&mut self) -> bool {
+        let Some(number) = self.cross_shard.ready.pop() else { return false };
+        let transaction = self.cross_shard.transactions.get(&number);
+        if transaction.is_some_and(|it| matches!(it.phase, Phase::Paused { .. })) {
+            self.attempt(number);
+        }
+        true
+    }
+
+    /// Begins with the locks, if the shards are there.
+    fn attempt(&mut self, number: u64) {
+        let (layout, transaction) =
+            (self.cross_shard.layout, &self.cross_shard.transactions[&number]);
+        if !self.clients.is_connected(transaction.asker) {
+            return self.set_back(number, failure(respond::SHARD_DOWN));
+        }
+        if transaction.work.layout != layout && !transaction.work.watches.is_empty() {
+            return self.set_back(number, transaction.changed_watch());
+        }
+        if transaction.layout != layout && !self.plan_again(number) {
+            return;
+        }
+        let transaction = &self.cross_shard.transactions[&number];
+        // The others' keys are not locked for a shard that will not answer.
+        let is_away =
+            |shard| self.upstream.map().is_down(shard) || self.upstream.has_no_room(shard);
+        if transaction.plan.parts.iter().any(|part| is_away(part.shard)) {
+            self.leave_queue(number);
+            return self.set_back(number, Setback::Again);
+        }
+        if transaction.locked.is_empty() {
+            let (worker, home) = (self.worker().0, transaction.plan.parts[0].slot);
+            let id = Id { worker, number: self.cross_shard.next_number(), home };
+            self.transaction(number).id = id;
+        }
+        let transaction = self.transaction(number);
+        // The home checks its own keys when it commits, unless the transaction must not lose any more.
+        let first = usize::from(transaction.rank() == Rank::Ordinary);
+        let count = transaction.plan.parts.len();
+        let loans = (0..count).map(|part| (part < first).then(Loan::default)).collect();
+        let (unanswered, waiting) = (count - first, Vec::new());
+        self.enter(number, Phase::Locking { loans, unanswered, waiting, setback: None });
+        (first..count).for_each(|part| self.send_lock(number, part));
+        self.end_locking(number);
+    }
+
+    /// False: there is no plan, and the transaction has ended.
+    fn plan_again(&mut self, number: u64) -> bool {
+        let (layout, transaction) =
+            (self.cross_shard.layout, &self.cross_shard.transactions[&number]);
+        match Plan::new(&self.locator(), &transaction.work, &transaction.lessons) {
+            Ok(plan) => {
+                let transaction = self.transaction(number);
+                (transaction.plan, transaction.layout) = (plan, layout);
+                true
+            }
+            Err(error) => {
+                self.set_back(number, failure(error));
+                false
+            }
+        }
+    }
+
+    fn send_own(&mut self, number: u64, part: usize, op: RecordOp, body: Bytes) {
+        let transaction = &self.cross_shard.transactions[&number];
+        let (slot, work) = (transaction.plan.parts[part].slot, &transaction.work);
+        // So that the ACL log hears of what its scripts may not do.
+        let asker = (op == RecordOp::Commit).then_some(transaction.asker);
+        let owner = Owner::Transaction { number, part: part as u32, asker };
+        self.submit_round(owner, (op, slot), (work.db, work.flags), body);
+    }
+
+    fn send_lock(&mut self, number: u64, part: usize) {
+        let transaction = self.transaction(number);
+        let lock = transaction.lock(part);
+        transaction.locked.insert(lock.slot);
+        self.send_own(number, part, RecordOp::Lock, transaction::encode(&lock));
+    }
+
+    /// A shard has answered a round, or was given up.
+    pub(crate) fn round_answered(&mut self, number: u64, part: usize, payload: &[u8]) {
+        match self.transaction(number).phase {
+            Phase::Locking { .. } => self.lock_answered(number, part, payload),
+            Phase::Committing => self.commit_answered(number, payload),
+            _ => self.finish_answered(number, part, payload),
+        }
+    }
+
+    fn lock_answered(&mut self, number: u64, part: usize, payload: &[u8]) {
+        let (all_bytes, bytes_max) = (self.cross_shard.loans_bytes, self.clients.budget.bytes_max);
+        let transaction = self.transaction(number);
+        // What the others keep counts, so that one of any size can end.
+        let is_crowded =
+            payload.len() > LIGHT_LOAN_BYTES && all_bytes - transaction.loans_bytes > bytes_max;
+        let answer = match outcome_of(payload) {
+            Some(Outcome::Locked(_)) if is_crowded => Err(Setback::Again),
+            Some(Outcome::Locked(_))
+                if transaction.loans_bytes + payload.len() > VALUES_BYTES_MAX =>
+            {
+                Err(failure(transaction::TOO_LARGE))
+            }
+            Some(Outcome::Locked(loan)) => Ok(Some(loan)),
+            Some(Outcome::Obstacle(it)) => match obstacle(it) {
+                Obstacle::Wait => Ok(None),
+                Obstacle::TooLarge if !transaction.is_home_fixed => {
+                    Err(Setback::Heavy(transaction.plan.parts[part].shard))
+                }
+                other => Err(transaction.setback_by(other)),
+            },
+            _ if respond::is_outdated(payload) => Err(Setback::Again),
+            // Whether it has locked is unknown, but nothing is executed.
+            _ if payload.starts_with(b"-OUTCOMEUNKNOWN") => Err(failure(respond::SHARD_DOWN)),
+            _ if respond::is_lost(payload) => Err(Setback::Again),
+            _ => Err(Setback::Reply(Bytes::copy_from_slice(payload))),
+        };
+        let Phase::Locking { loans, unanswered, waiting, setback } = &mut transaction.phase else {
+            return;
+        };
+        *unanswered -= 1;
+        match answer {
+            Ok(Some(loan)) => {
+                loans[part] = Some(loan);
+                transaction.loans_bytes += payload.len();
+                self.cross_shard.loans_bytes += payload.len();
+            }
+            Ok(None) => {
+                waiting.push(part);
+                self.upstream.hurry_up();
+            }
+            Err(_) if matches!(setback, Some(Setback::Reply(_))) => {}
+            Err(why) => *setback = Some(why),
+        }
+        self.end_locking(number);
+    }
+
+    fn end_locking(&mut self, number: u64) {
+        let layout = self.cross_shard.layout;
+        let transaction = self.transaction(number);
+        let Phase::Locking { loans, unanswered, waiting, setback } = &mut transaction.phase else {
+            return;
+        };
+        if transaction.layout != layout {
+            setback.get_or_insert(Setback::Again);
+        }
+        if let Some(setback) = setback.take_if(|_| *unanswered == 0) {
+            self.set_back(number, setback);
+        } else if setback.is_some() {
+            // Nobody is kept waiting for a shard that is slow.
+            let parts = transaction.plan.parts.iter().zip(loans);
+            let held: Vec<u32> =
+                parts.filter(|(_, loan)| loan.is_some()).map(|(it, _)| it.slot).collect();
+            let held: Vec<u32> =
+                held.into_iter().filter(|slot| transaction.locked.remove(slot)).collect();
+            let id = transaction.id;
+            held.into_iter().for_each(|slot| self.release(id, slot));
+        } else if *unanswered == 0 && waiting.is_empty() {
+            let loans = std::mem::take(loans);
+            self.send_commit(number, loans);
+        }
+    }
+
+    fn send_commit(&mut self, number: u64, loans: Vec<Option<Loan>>) {
+        let transaction = &self.cross_shard.transactions[&number];
+        let (plan, has_everything) = (&transaction.plan, transaction.plan.rank == Rank::Everything);
+        let owned = |shard: ShardIndex, is_needed: bool| -> Vec<v1::SlotRange> {
+            let id = self.upstream.map().id_of(shard).0;
+            let info = self.topology.shards.iter().find(|info| info.id == id && is_needed);
+            info.map_or_default(|info| info.slots.clone())
+        };
+        let participants = plan.parts.iter().zip(loans).skip(1).map(|(part, loan)| Participant {
+            slot: part.slot,
+            loan,
+            owned: owned(part.shard, plan.is_open && has_everything),
+        });
+        let home = &plan.parts[0];
+        let commit = Commit {
+            id: Some(transaction.id),
+            patience_ms: transaction.patience_ms(),
+            commands: home.body(&home.watches),
+            is_single: transaction.work.is_single,
+            participants: participants.collect(),
+            owned: owned(home.shard, plan.is_open),
+            rules: if plan.is_open {
+                self.settings.colocation_rules.describe()
+            } else {
+                String::new()
+            },
+            has_everything,
+            patterns: transaction.lessons.patterns.clone(),
+        };
+        self.enter(number, Phase::Committing);
+        self.send_own(number, 0, RecordOp::Commit, transaction::encode(&commit));
+    }
+
+    fn commit_answered(&mut self, number: u64, payload: &[u8]) {
+        self.return_loans(number);
+        let (now_us, layout) = (self.now_us, self.cross_shard.layout);
+        let transaction = self.transaction(number);
+        let setback = match outcome_of(payload) {
+            Some(Outcome::Committed(committed)) => return self.send_finishes(number, committed),
+            Some(Outcome::Needs(_)) if transaction.runs >= RUNS_MAX => failure(TOO_DEEP),
+            Some(Outcome::Needs(needs)) => {
+                transaction.lessons.learn(needs);
+                (transaction.runs, transaction.begun_us) = (transaction.runs + 1, now_us);
+                (transaction.lessons.home, transaction.is_home_fixed) =
+                    (Some(transaction.plan.parts[0].shard), true);
+                // Its locks stay, or what it has learned might not hold any more.
+                if transaction.layout == layout {
+                    return if self.plan_again(number) {
+                        self.attempt(number)
+                    };
+                }
+                Setback::Again
+            }
+            Some(Outcome::Obstacle(it)) => transaction.setback_by(obstacle(it)),
+            _ if respond::is_outdated(payload) => Setback::Again,
+            _ => {
+                // Only the home knows what has happened.
+                let (id, locked) = (transaction.id, std::mem::take(&mut transaction.locked));
+                if !locked.is_empty() {
+                    self.recover(id, locked);
+                }
+                Setback::Reply(Bytes::copy_from_slice(payload))
+            }
+        };
+        self.set_back(number, setback);
+    }
+
+    fn send_finishes(&mut self, number: u64, Committed { reply, parts: changes }: Committed) {
+        let transaction = self.transaction(number);
+        transaction.locked.clear();
+        let count = transaction.plan.parts.len();
+        let mut replies = vec![Bytes::new(); count];
+        replies[0] = reply;
+        self.enter(
+            number,
+            Phase::Finishing { replies, changes, unanswered: count - 1, is_open: false },
+        );
+        (1..count).for_each(|part| self.send_finish(number, part));
+        self.end_finishing(number);
+    }
+
+    fn send_finish(&mut self, number: u64, part: usize) {
+        let transaction = self.transaction(number);
+        let Phase::Finishing { changes, .. } = &transaction.phase else { return };
+        let body = super::recovery::finish(transaction.id, changes[part - 1].clone(), true);
+        self.send_own(number, part, RecordOp::Settle, body);
+    }
+
+    fn finish_answered(&mut self, number: u64, part: usize, payload: &[u8]) {
+        if respond::is_outdated(payload) {
+            return self.send_finish(number, part);
+        }
+        let transaction = self.transaction(number);
+        let Phase::Finishing { replies, unanswered, is_open, .. } = &mut transaction.phase else {
+            return;
+        };
+        *unanswered -= 1;
+        match outcome_of(payload) {
+            Some(Outcome::Finished(reply)) => replies[part] = reply,
+            Some(_) => {}
+            None => *is_open = true,
+        }
+        self.end_finishing(number);
+    }
+
+    fn end_finishing(&mut self, number: u64) {
+        let transaction = &self.cross_shard.transactions[&number];
+        let Phase::Finishing { replies, unanswered: 0, is_open, .. } = &transaction.phase else {
+            return;
+        };
+        // A part that has not finished keeps its keys locked, so none of it is missed.
+        let reply = transaction.plan.reply(&transaction.work, replies);
+        // A reply that is too long is an error in the place of an array.
+        let error = replies.iter().find(|reply| reply.starts_with(b"-")).cloned();
+        if replies.len() > 1 && !is_open {
+            self.cross_shard.finished.entry(transaction.id.home).or_default().push(transaction.id);
+        }
+        let written = transaction.plan.parts.iter().map(|part| part.shard);
+        if let Some(client) =
+            self.clients.of_generation(transaction.asker.client, transaction.asker.generation)
+        {
+            written.for_each(|shard| client.written_shards.insert(shard));
+        }
+        self.end_transaction(
+            number,
+            &reply.or(error).unwrap_or_else(|| respond::error_bytes(REPLY_LOST)),
+        );
+    }
+
+    /// The present attempt has not committed, and never will.
+    fn set_back(&mut self, number: u64, setback: Setback) {
+        self.return_loans(number);
+        let transaction = self.transaction(number);
+        let (id, locked) = (transaction.id, std::mem::take(&mut transaction.locked));
+        locked.into_iter().for_each(|slot| self.release(id, slot));
+        let (now_us, deadline_us) = (self.now_us, self.config.hold_deadline_us);
+        let transaction = self.transaction(number);
+        match setback {
+            Setback::Reply(reply) => return self.end_transaction(number, &reply),
+            Setback::Heavy(home) => {
+                (transaction.lessons.home, transaction.is_home_fixed) = (Some(home), true);
+                return if self.plan_again(number) {
+                    self.attempt(number)
+                };
+            }
+            Setback::Conflict => transaction.setbacks += 1,
+            Setback::Again => {}
+        }
+        let waited_us = now_us - transaction.begun_us;
+        if waited_us >= deadline_us && !self.upstream.has_respite() {
+            return self.give_up_transaction(number);
+        }
+        let until_us = now_us + self.rng.below((waited_us / 2).clamp(2_000, PAUSE_US_MAX));
+        self.enter(number, Phase::Paused { until_us });
+        self.upstream.hurry_up();
+    }
+
+    fn give_up_transaction(&mut self, number: u64) {
+        let Transaction { plan, asker, begun_us, .. } = &self.cross_shard.transactions[&number];
+        let is_down = plan.parts.iter().any(|part| self.upstream.map().is_down(part.shard));
+        if let Some(client) = self.clients.of_generation(asker.client, asker.generation) {
+            client.held_since_us.get_or_insert(*begun_us);
+        }
+        let error = if is_down { respond::SHARD_DOWN } else { STAYED_LOCKED };
+        self.end_transaction(number, &respond::error_bytes(error));
+    }
+
+    fn return_loans(&mut self, number: u64) {
+        self.cross_shard.loans_bytes -= std::mem::take(&mut self.transaction(number).loans_bytes);
+    }
+
+    fn end_transaction(&mut self, number: u64, reply: &[u8]) {
+        self.leave_queue(number);
+        let Some(ended) = self.cross_shard.transactions.remove(&number) else { return };
+        // One command is refused as it would be by itself.
+        let cause = reply.strip_prefix(DISCARDED).filter(|_| ended.work.is_single);
+        let unwrapped = cause.map(|cause| [b"-", cause].concat());
+        let reply = unwrapped.as_deref().unwrap_or(reply);
+        self.deliver_across(ended.asker, ended.purpose, &ended.work, ended.begun_us, reply);
+    }
+
+    fn deliver_across(
+        &mut self,
+        asker: Asker,
+        purpose: Purpose,
+        work: &Work,
+        begun_us: u64,
+        reply: &[u8],
+    ) {
+        let command = match purpose {
+            Purpose::Client(command) => command,
+            Purpose::Snapshot(read) => return self.finish_snapshot(read, reply),
+            Purpose::Wait => return self.pop_answered(asker, reply),
+        };
+        self.stats.count_answer(command, self.now_us - begun_us, reply);
+        if !self.clients.is_connected(asker) {
+            return;
+        }
+        match work.is_single {
+            true => self.clients.answer(asker.client, asker.reply, reply),
+            false => self.finish_exec(asker.client, asker.reply, reply, &Bytes::new()),
+        }
+        // No primary has noted the reader.
+        self.invalidate_commands(asker, &work.commands);
+    }
+
+    pub(super) fn tick_transactions(&mut self) {
+        let numbers: Vec<u64> = self.cross_shard.transactions.keys().copied().collect();
+        for number in numbers {
+            let now_us = self.now_us;
+            let Some(transaction) = self.cross_shard.transactions.get_mut(&number) else {
+                continue;
+            };
+            let is_late =
+                now_us >= transaction.phase_us + u64::from(transaction.patience_ms()) * 1000;
+            match &mut transaction.phase {
+                Phase::Behind => self.queue_if_first(number),
+                Phase::Paused { until_us } if now_us >= *until_us => {
+                    // The others' keys are not its own to keep while it waits for one that has stalled.
+                    if transaction.setbacks > 2 * SETBACKS_BEFORE_URGENT {
+                        self.leave_queue(number);
+                    }
+                    self.attempt(number);
+                }
+                Phase::Paused { .. } => self.upstream.hurry_up(),
+                Phase::Locking { setback: setback @ None, .. } if is_late => {
+                    (*setback, transaction.timeouts) =
+                        (Some(Setback::Again), transaction.timeouts + 1);
+                    self.leave_queue(number);
+                    self.end_locking(number);
+                }
+                Phase::Locking { setback: None, unanswered, waiting, .. } => {
+                    let waiting = std::mem::take(waiting);
+                    *unanswered += waiting.len();
+                    waiting.into_iter().for_each(|part| self.send_lock(number, part));
+                }
+                Phase::Locking { .. } | Phase::Committing | Phase::Finishing { .. } if is_late => {
+                    self.leave_queue(number);
+                }
+                _ => {}
+            }
+        }
+    }
+}

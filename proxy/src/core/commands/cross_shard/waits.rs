@@ -1,0 +1,325 @@
+//! Commands that take from the first of several keys that has something, or that block, with keys on several shards.
+//!
+//! A pop *probes* which key is first, and is *tried* as a transaction at that key's shard, which locks the empty keys before
+//! it. So no list travels. If there is nothing, it *peeks* at each key: that waits in the key's queue like any command, but
+//! takes nothing. A read of streams is sent to each stream, and ends with the first that has entries.
+
+use super::Purpose;
+use crate::core::commands::Resolved;
+use crate::core::index::ClientIndex;
+use crate::core::upstream::{Asker, Draft, Handle, Kind, Owner, READ_COMMAND, WRITE_COMMAND};
+use crate::core::{WorkerCore, respond, stats};
+use bytes::{Bytes, BytesMut};
+use holdfast_proto::command;
+use holdfast_proto::frame::{UnblockReason, flags};
+use holdfast_proto::resp::{RawRequest, encode};
+use holdfast_proto::transaction::PEEK;
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+/// A client has one at most.
+#[derive(Default)]
+pub(super) struct Waits {
+    all: BTreeMap<ClientIndex, Wait>,
+    rounds: u32,
+}
+
+pub(super) struct Wait {
+    asker: Asker,
+    resolved: Resolved,
+    request: RawRequest,
+    shape: Shape,
+    db: u16,
+    flags: u8,
+    begun_us: u64,
+    phase: Phase,
+    /// Tells the answers to the present requests from late ones.
+    round: u32,
+    /// By key.
+    requests: Vec<Handle>,
+    answers: Vec<Option<Bytes>>,
+}
+
+/// Where a command has what among its arguments.
+struct Shape {
+    /// Those that it waits for.
+    keys: Range<usize>,
+    /// Where their number stands.
+    count: Option<usize>,
+    /// `None`: it does not block, or reads streams.
+    timeout: Option<usize>,
+    /// What [`PEEK`] wraps; `None` for streams.
+    peek: Option<&'static str>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    /// `is_first`: no shard has seen the command yet, and said what is wrong with it.
+    Probing {
+        is_first: bool,
+    },
+    Trying {
+        has_all_keys: bool,
+    },
+    Peeking,
+    Reading,
+}
+
+impl Shape {
+    fn of(spec: &command::CommandSpec, args: &[&[u8]]) -> Option<Self> {
+        let positions = command::keys(spec, args).ok()?;
+        let keys = positions.first()?.index as usize..positions.last()?.index as usize + 1;
+        let (keys, count, timeout) = match spec.name {
+            "blpop" | "brpop" | "bzpopmin" | "bzpopmax" => (keys, None, Some(args.len() - 1)),
+            "blmove" | "brpoplpush" => (1..2, None, Some(args.len() - 1)),
+            "blmpop" | "bzmpop" => (keys, Some(2), Some(1)),
+            "lmpop" | "zmpop" => (keys, Some(1), None),
+            "xread" | "xreadgroup"
+                if args.len() == keys.end + keys.len()
+                    && (spec.is_logged() || command::may_wait(spec, args.iter().copied())) =>
+            {
+                return Some(Self { keys, count: None, timeout: None, peek: None });
+            }
+            _ => return None,
+        };
+        let peek = if spec.group == command::Group::List { "BLPOP" } else { "BZPOPMIN" };
+        Some(Self { keys, count, timeout, peek: Some(peek) })
+    }
+}
+
+impl Wait {
+    /// The command without the keys behind its first `count`.
+    fn with_keys(&self, count: usize) -> Bytes {
+        let (Shape { keys, count: at, .. }, number) = (&self.shape, count.to_string());
+        let kept = (0..keys.start + count).chain(keys.end..self.request.len());
+        let word =
+            |it: usize| if Some(it) == *at { number.as_bytes() } else { self.request.arg(it) };
+        encoded(&kept.map(word).collect::<Vec<_>>())
+    }
+
+    /// `Some(0)`: for ever. `None`: its time is over, or only a shard would understand it.
+    fn left_us(&self, now_us: u64) -> Option<u64> {
+        let text = std::str::from_utf8(self.request.arg(self.shape.timeout?)).ok()?;
+        let all_us = (text.parse::<f64>().ok()? * 1e6).ceil() as u64;
+        let left_us = all_us.saturating_sub(now_us - self.begun_us);
+        (all_us == 0 || left_us > 0).then_some(left_us)
+    }
+
+    fn null(&self) -> Bytes {
+        let mut reply = BytesMut::new();
+        encode::null_array(&mut reply, self.flags & flags::RESP3 != 0);
+        reply.freeze()
+    }
+
+    /// An array or map of all streams that have entries. Those were delivered, so they go before another stream's error.
+    fn entries(&self) -> Bytes {
+        let answers = || self.answers.iter().flatten();
+        let is_found = |it: &&Bytes| it.starts_with(b"*1\r\n") || it.starts_with(b"%1\r\n");
+        let Some(first) = answers().find(is_found) else {
+            return answers()
+                .find(|it| it.starts_with(b"-"))
+                .cloned()
+                .unwrap_or_else(|| self.null());
+        };
+        let mut reply =
+            format!("{}{}\r\n", char::from(first[0]), answers().filter(is_found).count())
+                .into_bytes();
+        answers().filter(is_found).for_each(|answer| reply.extend_from_slice(&answer[4..]));
+        reply.into()
+    }
+}
+
+fn encoded(words: &[&[u8]]) -> Bytes {
+    let mut out = BytesMut::new();
+    encode::command(&mut out, words.iter().copied());
+    out.freeze()
+}
+
+fn is_null(reply: &[u8]) -> bool {
+    matches!(reply, b"*-1\r\n" | b"$-1\r\n" | b"_\r\n")
+}
+
+impl WorkerCore {
+    /// False: it is no such command.
+    pub(super) fn begin_wait(
+        &mut self,
+        asker: Asker,
+        resolved: Resolved,
+        request: &RawRequest,
+    ) -> bool {
+        let shape = Shape::of(resolved.spec, &request.iter().collect::<Vec<_>>());
+        let Some((shape, client)) = shape.zip(self.clients.get(asker.client)) else { return false };
+        let phase =
+            if shape.peek.is_some() { Phase::Probing { is_first: true } } else { Phase::Reading };
+        let wait = Wait {
+            asker,
+            resolved,
+            // It may wait for hours: the buffer that it came in with others must not.
+            request: RawRequest {
+                raw: Bytes::copy_from_slice(&request.raw),
+                args: request.args.clone(),
+            },
+            shape,
+            db: client.db,
+            flags: client.frame_flags(self.settings.compatibility),
+            begun_us: self.now_us,
+            phase,
+            round: 0,
+            requests: Vec::new(),
+            answers: Vec::new(),
+        };
+        self.ask_each_key(wait, phase);
+        true
+    }
+
+    /// Begins a phase with one request for each key.
+    fn ask_each_key(&mut self, mut wait: Wait, phase: Phase) {
+        let seconds = match wait.left_us(self.now_us) {
+            None if phase == Phase::Peeking => return self.end_wait(&wait, &wait.null()),
+            left_us => (left_us.unwrap_or(0) as f64 / 1e6).to_string(),
+        };
+        self.cross_shard.waits.rounds = self.cross_shard.waits.rounds.wrapping_add(1);
+        (wait.phase, wait.round, wait.requests) =
+            (phase, self.cross_shard.waits.rounds, Vec::new());
+        let Wait { asker, round, db, flags, .. } = wait;
+        let keys = wait.shape.keys.clone();
+        for at in keys.clone() {
+            let key = wait.request.arg(at);
+            let (kind, body): (Kind, _) = match (phase, wait.shape.peek) {
+                (Phase::Peeking, Some(pop)) => {
+                    (WRITE_COMMAND, encoded(&[PEEK, pop.as_bytes(), key, seconds.as_bytes()]))
+                }
+                (_, Some(_)) => (READ_COMMAND, encoded(&[b"EXISTS", key])),
+                (_, None) => {
+                    let words = wait.request.iter().take(keys.start);
+                    let id = wait.request.arg(at + keys.len());
+                    (WRITE_COMMAND, encoded(&words.chain([key, id]).collect::<Vec<_>>()))
+                }
+            };
+            let slot = self.settings.colocation_rules.slot_of(db, key);
+            let Some(shard) = self.upstream.map().shard_of(slot) else {
+                return self.end_wait(&wait, &respond::error_bytes(respond::SLOT_NOT_SERVED));
+            };
+            let depends_on =
+                self.clients.get(asker.client).map_or(Handle::NOWHERE, |it| it.last_write(shard));
+            let owner = Owner::Wait { round, part: (at - keys.start) as u32, asker };
+            let command = stats::NO_COMMAND;
+            let draft = Draft { owner, kind, flags, db, slot, shard, depends_on, command, body };
+            wait.requests.push(self.upstream.submit(draft));
+        }
+        wait.answers = vec![None; keys.len()];
+        let may_block = phase == Phase::Peeking || phase == Phase::Reading;
+        if let Some(client) = self.clients.get_mut(asker.client) {
+            // Whatever ends the wait of one ends that of all.
+            client.blocked = wait.requests.first().copied().filter(|_| may_block);
+        }
+        self.cross_shard.waits.all.insert(asker.client, wait);
+    }
+
+    /// The request for one key is answered.
+    pub(crate) fn wait_answered(
+        &mut self,
+        client: ClientIndex,
+        round: u32,
+        part: usize,
+        payload: &[u8],
+    ) {
+        let waits = &mut self.cross_shard.waits.all;
+        let Some(wait) = waits.get_mut(&client).filter(|wait| wait.round == round) else { return };
+        let is_first = wait.answers.iter().all(Option::is_none);
+        wait.answers[part] = Some(Bytes::copy_from_slice(payload));
+        if wait.phase == Phase::Reading && is_first {
+            for request in &wait.requests {
+                self.upstream.unblock_now_or_when_blocked(*request, UnblockReason::Released);
+            }
+        }
+        let is_over = wait.phase == Phase::Peeking || wait.answers.iter().all(Option::is_some);
+        let Some(mut wait) = is_over.then(|| waits.remove(&client)).flatten() else { return };
+        let error = wait.answers.iter().flatten().find(|it| it.starts_with(b"-")).cloned();
+        match (wait.phase, error) {
+            (Phase::Reading, _) => self.end_wait(&wait, &wait.entries()),
+            (_, Some(error)) if error.starts_with(b"-OUTCOMEUNKNOWN") => {
+                self.end_wait(&wait, &respond::error_bytes(respond::SHARD_DOWN));
+            }
+            (_, Some(error)) if !respond::is_outdated(&error) && !respond::is_lost(&error) => {
+                self.end_wait(&wait, &error);
+            }
+            (Phase::Probing { is_first }, None) => self.try_pop(wait, is_first),
+            _ if is_null(payload) => self.end_wait(&wait, payload),
+            (phase, _) => {
+                self.drop_requests(&wait);
+                wait.requests.clear();
+                let is_first = phase == Phase::Probing { is_first: true };
+                self.ask_each_key(wait, Phase::Probing { is_first });
+            }
+        }
+    }
+
+    /// After the probe.
+    fn try_pop(&mut self, mut wait: Wait, is_first: bool) {
+        let all = wait.shape.keys.len();
+        let count = match wait.answers.iter().position(|it| it.as_deref() == Some(b":1\r\n")) {
+            Some(found) => found + 1,
+            None if wait.shape.timeout.is_none() => all,
+            None if is_first => 1,
+            None => return self.ask_each_key(wait, Phase::Peeking),
+        };
+        let (asker, args) = (wait.asker, wait.request.iter().collect::<Vec<_>>());
+        // Its user may have lost the right while it waited.
+        let user = self.clients.get(asker.client).map(|client| &client.account.user);
+        if user.is_none_or(|it| it.check_paying(wait.resolved.spec, &args, &mut |_| true).is_err())
+        {
+            return self.end_wait(&wait, &wait.null());
+        }
+        let slot = self
+            .settings
+            .colocation_rules
+            .slot_of(wait.db, args[wait.shape.keys.start + count - 1]);
+        let Some(work) = self.work_of(asker.client, vec![wait.with_keys(count)], true) else {
+            return;
+        };
+        wait.phase = Phase::Trying { has_all_keys: count == all };
+        self.cross_shard.waits.all.insert(asker.client, wait);
+        self.begin_transaction(asker, Purpose::Wait, work, self.upstream.map().shard_of(slot));
+    }
+
+    /// The transaction of [`Self::try_pop`] has ended.
+    pub(super) fn pop_answered(&mut self, asker: Asker, reply: &[u8]) {
+        let mut own = self
+            .cross_shard
+            .waits
+            .all
+            .extract_if(asker.client..=asker.client, |_, it| it.asker == asker);
+        let Some((_, wait)) = own.next() else { return };
+        drop(own);
+        match (is_null(reply), wait.shape.timeout, wait.phase) {
+            (false, ..) | (_, None, Phase::Trying { has_all_keys: true }) => {
+                self.end_wait(&wait, reply)
+            }
+            (_, None, _) => self.ask_each_key(wait, Phase::Probing { is_first: false }),
+            (_, Some(_), _) => self.ask_each_key(wait, Phase::Peeking),
+        }
+    }
+
+    fn end_wait(&mut self, wait: &Wait, reply: &[u8]) {
+        self.drop_requests(wait);
+        self.stats.count_answer(wait.resolved.index, self.now_us - wait.begun_us, reply);
+        if self.clients.is_connected(wait.asker) {
+            self.clients.answer(wait.asker.client, wait.asker.reply, reply);
+        }
+    }
+
+    fn drop_requests(&mut self, wait: &Wait) {
+        if matches!(wait.phase, Phase::Peeking | Phase::Reading) {
+            wait.requests.iter().for_each(|request| self.upstream.abandon_blocked(*request));
+        }
+    }
+
+    /// The client of a blocking command has left: nothing may be taken for it from now on.
+    pub(crate) fn abandon_blocked(&mut self, client: ClientIndex, request: Option<Handle>) {
+        match self.cross_shard.waits.all.remove(&client) {
+            Some(wait) => self.drop_requests(&wait),
+            None => request.into_iter().for_each(|it| self.upstream.abandon_blocked(it)),
+        }
+    }
+}
