@@ -50,8 +50,9 @@ impl Table {
                 let name = name(&part.id);
                 self.release(name);
                 self.holders.extend(part.keys.iter().map(|key| (*key, name)));
-                self.everything =
-                    self.everything.or((part.rank() == Rank::Everything).then_some(name));
+                if part.rank() == Rank::Everything {
+                    self.everything = Some(name);
+                }
                 self.bytes += part.encoded_len();
                 self.parts.insert(name, part);
             }

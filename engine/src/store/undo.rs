@@ -15,10 +15,13 @@ use std::collections::HashMap;
 /// What a copy takes besides its key and entry.
 const IMAGE_BYTES: usize = 64;
 
+/// A database, a key, and its entry if it existed.
+type Image = (u16, Box<[u8]>, Option<Entry>);
+
 #[derive(Default)]
 pub(crate) struct Undo {
-    /// By a hash of database and key. `None`: the key did not exist.
-    images: HashMap<u64, (u16, Box<[u8]>, Option<Entry>), FixedState>,
+    /// By a hash of database and key.
+    images: HashMap<u64, Image, FixedState>,
     /// Numbers of keys, once for each change that WATCH has counted.
     counted: Vec<u32>,
     /// Bytes; `None` once something was not kept.

@@ -4,6 +4,7 @@ mod acl;
 mod blocked;
 mod budget;
 mod commands;
+mod cross_shard;
 mod end_of_input;
 mod failover;
 mod info;

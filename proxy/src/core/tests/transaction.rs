@@ -153,13 +153,6 @@ fn a_key_that_is_watched_again_counts_once_with_its_first_version() {
     assert_eq!(body[2..26], watches(6, 800));
 }
 
-fn watch(world: &mut World, client: ClientKey, key: &str, link: usize) {
-    world.send(client, &format!("WATCH {key}"));
-    let tag = world.received_one(link).tag();
-    world.answer(link, tag, AnswerStatus::WatchVersions, &[0; 12]);
-    assert_eq!(world.told(client), "+OK\r\n");
-}
-
 #[test]
 fn no_transaction_goes_unguarded_behind_a_watch_that_has_failed() {
     let one = key_of_shard(1, 2);

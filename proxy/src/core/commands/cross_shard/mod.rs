@@ -164,7 +164,7 @@ impl WorkerCore {
     ) {
         let (slot, map) = (transaction::slot(slot), self.upstream.map());
         // A shard refuses slots that are not its own, until the deadline.
-        let shard = map.shard_of(slot).unwrap_or(ShardIndex::from_raw(0));
+        let shard = map.shard_of(slot).unwrap_or_else(|| ShardIndex::from_raw(0));
         let (kind, depends_on, command) = (Kind::Write(op), Handle::NOWHERE, stats::NO_COMMAND);
         self.upstream.submit(Draft {
             owner,

@@ -1,0 +1,86 @@
+//! What a worker does in a transaction over shards when some of them do not answer.
+
+use super::*;
+use holdfast_proto::transaction::answer::Outcome;
+use holdfast_proto::transaction::settle::Step;
+use holdfast_proto::transaction::{
+    self, Answer, Changes, Committed, Id, Loan, Settle, Stalled, StalledAt,
+};
+use std::assert_matches;
+
+fn three_shards() -> (World, ClientKey, [String; 3]) {
+    let mut world = World::with(v1::Topology { level: 36, ..topology(3, "") });
+    let client = world.client();
+    (world, client, [1, 2, 3].map(|shard| key_of_shard(shard, 3)))
+}
+
+fn answer(world: &mut World, link: usize, request: &Received, outcome: Outcome) {
+    let payload = transaction::encode(&Answer { outcome: Some(outcome) });
+    world.answer(link, request.tag(), AnswerStatus::Reply, &payload);
+}
+
+fn step_of(request: &Received) -> Step {
+    let Received::Write { body, .. } = request else { panic!("{request:?}") };
+    transaction::decode::<Settle>(body).unwrap().step.unwrap()
+}
+
+#[test]
+fn a_shard_that_does_not_answer_keeps_no_other_locked_and_nothing_is_executed() {
+    let (mut world, client, [a, b, c]) = three_shards();
+    world.send(client, &format!("MSET {a} 1 {b} 2 {c} 3"));
+    let lock = world.received_one(1);
+    answer(&mut world, 1, &lock, Outcome::Locked(Loan::default()));
+    world.pass(300, &[0, 1]);
+    assert_matches!(step_of(&world.received_one(1)), Step::Finish(it) if !it.is_committed);
+    world.pass(13_000, &[0, 1]);
+    assert_eq!(world.told(client), format!("-{}\r\n", respond::SHARD_DOWN));
+    assert!(world.received(0).is_empty());
+}
+
+#[test]
+fn after_a_commit_that_is_not_answered_only_the_home_may_abort() {
+    let (mut world, client, [a, b, _]) = three_shards();
+    world.send(client, &format!("MSET {a} 1 {b} 2"));
+    let lock = world.received_one(1);
+    answer(&mut world, 1, &lock, Outcome::Locked(Loan::default()));
+    assert_eq!(world.received_one(0).header().op, RecordOp::Commit);
+    world.pass(13_000, &[1, 2]);
+    assert!(world.told(client).starts_with("-OUTCOMEUNKNOWN"));
+    assert!(world.received(1).is_empty());
+}
+
+#[test]
+fn a_stalled_transaction_of_another_worker_is_finished_as_its_home_has_decided() {
+    let (mut world, _, [_, b, _]) = three_shards();
+    let (id, slot) =
+        (Id { worker: 99, number: 1, home: 0 }, Slot::of_key(b.as_bytes()).get().into());
+    let stalled =
+        transaction::encode(&Stalled { transactions: vec![StalledAt { id: Some(id), slot }] });
+    world.answer(1, transaction::STALLED_TAG, AnswerStatus::Reply, &stalled);
+    let resolve = world.received_one(0);
+    assert_eq!(step_of(&resolve), Step::Resolve(id));
+    let parts = vec![Changes { slot, changes: Vec::new() }];
+    answer(
+        &mut world,
+        0,
+        &resolve,
+        Outcome::Committed(Committed { parts, ..Committed::default() }),
+    );
+    let finish = world.received_one(1);
+    assert_matches!(step_of(&finish), Step::Finish(it) if it.is_committed);
+    world.pass(100, &[0, 1, 2]);
+    assert!(world.received(0).is_empty(), "the decision is still needed");
+    answer(&mut world, 1, &finish, Outcome::Finished(Bytes::new()));
+    world.pass(100, &[0, 1, 2]);
+    assert_matches!(step_of(&world.received_one(0)), Step::Forget(it) if it.ids == [id]);
+}
+
+#[test]
+fn a_round_does_not_queue_behind_a_write_that_may_wait_for_its_lock() {
+    let (mut world, client, [a, b, _]) = three_shards();
+    let other = world.client();
+    world.send(other, "SCRIPT LOAD x");
+    let (taken, _) = (world.received_one(1).header().slot, world.received(0));
+    world.send(client, &format!("RENAME {a} {b}"));
+    assert_ne!(world.received_one(1).header().slot, taken);
+}
