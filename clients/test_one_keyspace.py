@@ -155,6 +155,22 @@ class LikeOneRedis(Servers):
 
         self.assertEqual(self.same(program), (44850, [189, 189], sorted([ONE, TWO, THREE])))
 
+    def test_rare_arguments(self):
+        def program(server):
+            with server.connect() as c, server.connect() as watcher:
+                for key in (ONE, TWO):
+                    c("RPUSH", key, "x")
+                c("XADD", THREE, "1-1", "f", 1)
+                watcher("WATCH", THREE)
+                seen = [c("EVAL_RO", "return redis.call('xlen', KEYS[2])", 2, ONE, THREE)]
+                watcher("MULTI"), watcher("PING")
+                seen += [watcher("EXEC"), c("XREAD", "BLOCK", 1, "STREAMS", ONE, THREE, 0, 0).split()[0]]
+                seen += [sorted(c("EVAL", "return redis.call('scan', 0, 'type', 'list', 'count', 1e5)[2]", 0))]
+                c("MULTI"), c("COPY", ONE, TWO, "DB", 99), c("FLUSHDB")
+                return [*seen, c("EXEC"), c("DBSIZE")]
+
+        self.assertEqual(self.same(program)[:4], [1, ["PONG"], "WRONGTYPE", [ONE, TWO]])
+
     def test_events_come_once_and_a_lent_key_keeps_its_time_to_live(self):
         def program(server):
             with server.connect() as listener, server.connect() as c:

@@ -7,6 +7,7 @@
 use crate::store::Keyspace;
 use crate::store::entry::Entry;
 use crate::types::ValueRef;
+use crate::types::num::parse_i64;
 use crate::types::packed::Item;
 use bytes::Bytes;
 use holdfast_proto::command::CommandSpec;
@@ -24,6 +25,8 @@ const VOID_COMMANDS_MAX: usize = 200_000;
 
 const SWAPDB: &str = "ERR SWAPDB cannot be combined with scripts or with commands that span shards";
 
+const CURSOR: &str = "ERR invalid cursor: scripts and transactions have cursors of their own";
+
 /// A database and a key.
 type Name = (u16, Bytes);
 
@@ -32,6 +35,8 @@ pub(crate) enum Entrance {
     Open,
     /// It fails with this error.
     Refused(&'static str),
+    /// The run is void: it is answered `OK` without being executed.
+    Skipped,
     /// The run is void, and ends here.
     Closed,
 }
@@ -42,6 +47,8 @@ struct Guest {
     access: Access,
     /// The key's counter of changes when it came.
     version: u64,
+    /// A command that may write has touched it.
+    is_written: bool,
     /// With [`Access::Push`] or [`Access::Add`]: the command that gives the owner what the guest has got.
     append: Option<&'static str>,
 }
@@ -100,7 +107,7 @@ impl Scope {
     /// A key of participant number `part` is in the keyspace now, or known not to exist.
     pub(crate) fn add_guest(&mut self, space: &Keyspace, part: usize, name: Name, access: Access) {
         let version = space.version(name.0, &name.1);
-        self.guests.insert(name, Guest { part, access, version, append: None });
+        self.guests.insert(name, Guest { part, access, version, is_written: false, append: None });
     }
 
     pub(crate) fn guests(&self) -> impl Iterator<Item = &Name> {
@@ -180,6 +187,7 @@ impl Scope {
         args: &[&[u8]],
     ) {
         if let Some(guest) = self.guests.get_mut(&name) {
+            guest.is_written |= spec.is_write();
             if !guest.access.covers(access) || guest.append.is_some() {
                 self.missing.insert(name, Access::Value);
             } else if matches!(guest.access, Access::Push | Access::Add) {
@@ -198,6 +206,7 @@ impl Scope {
         let owner = self.parts.iter().position(|(_, owned)| owned.contains(slot));
         match owner.filter(|_| self.flushed.contains(&name.0)) {
             Some(part) => self.add_guest(space, part, name, Access::Value),
+            None if self.flushed.contains(&name.0) => {}
             None => {
                 self.missing.entry(name).and_modify(|it| *it = it.merged(access)).or_insert(access);
             }
@@ -215,7 +224,19 @@ impl Scope {
         let glob = match (spec.name, args) {
             ("swapdb", _) => return Entrance::Refused(SWAPDB),
             ("keys", [_, glob]) => Some(*glob),
+            // Such a one is a proxy's, which walks the shards one after the other.
+            ("scan", [_, cursor, ..]) if parse_i64(cursor).is_some_and(|it| it >> 46 > 0) => {
+                return Entrance::Refused(CURSOR);
+            }
             ("scan", [_, _, options @ ..]) => {
+                if options.as_chunks().0.iter().any(|[name, _]| is(name, "type")) {
+                    // A stub is a string, whatever it stands for.
+                    let stubs = self
+                        .guests
+                        .iter()
+                        .filter(|(name, it)| name.0 == db && it.access != Access::Value);
+                    self.missing.extend(stubs.map(|(name, _)| (name.clone(), Access::Value)));
+                }
                 let named = options.as_chunks().0.iter().rfind(|[name, _]| is(name, "match"));
                 Some(named.map_or(&b"*"[..], |[_, glob]| glob))
             }
@@ -229,15 +250,15 @@ impl Scope {
                 self.needs.patterns.push(pattern);
             }
         }
-        // A flush cannot be undone, and little is learned from the rest of a loop over too few keys.
-        if self.is_void() {
-            return Entrance::Closed;
-        }
         let flushes = match args {
             [_] => spec.is_write(),
             [_, mode] => spec.is_write() && (is(mode, "sync") || is(mode, "async")),
             _ => false,
         };
+        // Little is learned from the rest of a loop over too few keys.
+        if self.is_void() && !flushes {
+            return Entrance::Closed;
+        }
         if flushes {
             let all = 0..space.dbs.len() as u16;
             self.flushed.extend(all.filter(|it| *it == db || spec.name == "flushall"));
@@ -248,7 +269,8 @@ impl Scope {
                 guest.access = Access::Value;
             }
         }
-        Entrance::Open
+        // A flush cannot be undone, so what follows on it has to be known beforehand.
+        if self.is_void() { Entrance::Skipped } else { Entrance::Open }
     }
 
     /// What each participant is to do, after a run that is not void. `None`: that is too much.
@@ -263,7 +285,8 @@ impl Scope {
         for ((db, key), guest) in &self.guests {
             let entry = space.entry(*db, key);
             // What happens to the consumer groups of a stream is not counted as a change.
-            let has_groups = entry.is_some_and(|it| it.value().has_shard_times());
+            let has_groups =
+                guest.is_written && entry.is_some_and(|it| it.value().has_shard_times());
             if guest.version == space.version(*db, key) && !has_groups {
                 continue;
             }

@@ -127,6 +127,11 @@ impl Table {
         self.everything.is_some()
     }
 
+    pub(crate) fn locks_some_of(&self, slot: Slot) -> bool {
+        self.locks_everything()
+            || self.parts.values().any(|part| part.slots.contains(&slot.get().into()))
+    }
+
     /// Of the key with this number.
     pub(crate) fn holder(&self, key: u32) -> Option<Name> {
         self.everything.or_else(|| self.holders.get(&key).copied())

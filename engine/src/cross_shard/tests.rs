@@ -157,6 +157,31 @@ fn a_lock_waits_only_for_lower_ranks_which_are_turned_away_meanwhile() {
 }
 
 #[test]
+fn a_part_that_would_overdraw_the_memory_is_refused_before_it_is_staged() {
+    let mut shard = Shard::with(&[]);
+    shard.client.room = Some(1 << 20);
+    let lock =
+        Lock { id: Some(ID), commands: exec(&["SETRANGE a 500000000 x"]), ..Lock::default() };
+    let (_, answer) = shard.send(RecordOp::Lock, &transaction::encode(&lock));
+    assert!(answer.starts_with(b"-EXECABORT Transaction discarded because of: OOM"));
+}
+
+#[test]
+fn a_script_waits_for_any_lock_in_its_slot() {
+    let mut shard = Shard::with(&[]);
+    shard.lock(Lock {
+        id: Some(ID),
+        commands: exec(&["DEL b"]),
+        slots: vec![0],
+        ..Lock::default()
+    });
+    assert_eq!(
+        shard.send(RecordOp::Command, &encode("EVAL return(1) 1 a")).0,
+        AnswerStatus::Moving
+    );
+}
+
+#[test]
 fn a_script_that_strays_after_it_has_written_leaves_nothing() {
     let mut shard =
         Shard::with(&["RPUSH {a}list 1 2", "SETRANGE {a}raw 0 x", "SET {a}old v EX 100"]);

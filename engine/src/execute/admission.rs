@@ -36,7 +36,7 @@ impl Engine {
             return None;
         }
         let is_free = |body: &&[u8]| {
-            header.flags & flags::REFUSED != 0 || !self.is_write_locked(header.op, header.db, body)
+            header.flags & flags::REFUSED != 0 || !self.is_write_locked(header, body)
         };
         let Some(body) = self.migration.pass(header, body).filter(is_free) else {
             out.finish(header.worker, header.tag, AnswerStatus::Moving, out.buf.len());

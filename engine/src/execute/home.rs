@@ -3,7 +3,7 @@
 
 use super::Place;
 use super::participant::{MALFORMED, Round, obstructed};
-use super::stray::{CAREFUL_BYTES, QUICK_BYTES};
+use super::stray::QUICK_BYTES;
 use super::transaction::ExecBody;
 use crate::Engine;
 use crate::cross_shard::Scope;
@@ -66,7 +66,7 @@ impl Engine {
     ) -> Result<Vec<Changes>, Round> {
         if let Some(scope) = Scope::new(commit) {
             // Only what touches keys that it does not name is likely to be undone.
-            let room = if commit.owned.is_empty() { QUICK_BYTES } else { CAREFUL_BYTES };
+            let room = if commit.owned.is_empty() { QUICK_BYTES } else { self.careful_bytes() };
             self.space.undo = Some(Undo::within(room + names_bytes(commit)));
             self.space.scope = Some(self.take_guests(scope, commit));
         }

@@ -3,21 +3,23 @@
 use super::transaction::ExecBody;
 use crate::Engine;
 use holdfast_proto::acl::split_caller;
-use holdfast_proto::command::{self, CommandSpec};
-use holdfast_proto::frame::{ReadOp, RecordOp, Watch};
+use holdfast_proto::command::{self, CommandSpec, Plan};
+use holdfast_proto::frame::{ReadHeader, ReadOp, RecordHeader, RecordOp, Watch};
 use holdfast_proto::resp::parse_array;
+use holdfast_proto::slot::Slot;
 use holdfast_proto::transaction;
 use smallvec::SmallVec;
 
 impl Engine {
     /// Whether a write has to wait.
     #[inline]
-    pub(super) fn is_write_locked(&self, op: RecordOp, db: u16, body: &[u8]) -> bool {
+    pub(super) fn is_write_locked(&self, header: &RecordHeader, body: &[u8]) -> bool {
+        let RecordHeader { op, db, slot, .. } = *header;
         self.space.transactions.has_locks()
             && match op {
-                RecordOp::Command => self.is_command_locked(db, body),
+                RecordOp::Command => self.is_command_locked(db, slot, body),
                 RecordOp::Exec => {
-                    ExecBody::parse(body).is_some_and(|it| self.is_exec_locked(db, &it))
+                    ExecBody::parse(body).is_some_and(|it| self.is_exec_locked(db, slot, &it))
                 }
                 _ => false,
             }
@@ -25,7 +27,8 @@ impl Engine {
 
     /// Whether a read has to wait.
     #[inline]
-    pub(crate) fn is_read_locked(&self, op: ReadOp, db: u16, body: &[u8]) -> bool {
+    pub(crate) fn is_read_locked(&self, read: &ReadHeader, body: &[u8]) -> bool {
+        let ReadHeader { op, db, slot, .. } = *read;
         let table = &self.space.transactions;
         let has_locked_key = |from: usize| {
             let mut words = SmallVec::new();
@@ -34,24 +37,30 @@ impl Engine {
         };
         table.has_locks()
             && match op {
-                ReadOp::Command => self.is_command_locked(db, body),
+                ReadOp::Command => self.is_command_locked(db, slot, body),
                 ReadOp::WatchVersions => has_locked_key(0),
                 ReadOp::Snapshot => has_locked_key(1),
                 ReadOp::Publish | ReadOp::NameSlow => false,
             }
     }
 
-    pub(super) fn is_command_locked(&self, db: u16, body: &[u8]) -> bool {
+    pub(super) fn is_command_locked(&self, db: u16, slot: Slot, body: &[u8]) -> bool {
         let mut args = SmallVec::new();
         parse_array(body, &mut args).is_ok()
-            && resolve(&args).is_some_and(|(spec, args)| self.space.is_locked(db, spec, args))
+            && resolve(&args).is_some_and(|(spec, args)| self.has_to_wait(db, slot, spec, args))
     }
 
-    fn is_exec_locked(&self, db: u16, exec: &ExecBody<'_>) -> bool {
+    /// A script may touch all keys of its slot, and would have to be undone if it met a lock.
+    fn has_to_wait(&self, db: u16, slot: Slot, spec: &CommandSpec, args: &[&[u8]]) -> bool {
+        self.space.is_locked(db, spec, args)
+            || spec.plan == Plan::Script && self.space.transactions.locks_some_of(slot)
+    }
+
+    fn is_exec_locked(&self, db: u16, slot: Slot, exec: &ExecBody<'_>) -> bool {
         let table = &self.space.transactions;
         // What the patterns of SORT stand for is known only when the commands before it have run.
         let is_locked = |(db, spec, args)| {
-            self.space.is_locked(db, spec, args)
+            self.has_to_wait(db, slot, spec, args)
                 || transaction::sort_patterns(spec, args).next().is_some()
         };
         watched(exec).any(|key| table.holder(key).is_some())
@@ -68,7 +77,7 @@ impl Engine {
     }
 
     /// Each with its database.
-    fn commands_of<'a, 'b>(
+    pub(super) fn commands_of<'a, 'b>(
         &self,
         mut db: u16,
         exec: &'b ExecBody<'a>,

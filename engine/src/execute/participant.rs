@@ -6,12 +6,15 @@ use crate::Engine;
 use crate::commands;
 use crate::cross_shard::{LIBRARIES, Scope};
 use crate::effects::Step;
+use crate::memory::growth::OUT_OF_MEMORY;
 use crate::migration::{decode_key, encode_key};
 use crate::session::reply::Reply;
 use crate::store::entry::Entry;
 use crate::store::table::Keyed;
 use crate::types::ValueRef;
+use crate::types::num::parse_i64;
 use bytes::Bytes;
+use holdfast_proto::command::{self, CommandSpec, flag, key};
 use holdfast_proto::frame::{RecordHeader, RecordOp, Watch};
 use holdfast_proto::glob;
 use holdfast_proto::ids::WorkerId;
@@ -37,6 +40,10 @@ pub(super) type Round = Result<Outcome, Vec<u8>>;
 
 pub(super) fn obstructed(obstacle: Obstacle) -> Round {
     Ok(Outcome::Obstacle(obstacle.into()))
+}
+
+fn refusal(cause: &str) -> Vec<u8> {
+    format!("-{}\r\n", discarded(cause)).into()
 }
 
 impl Engine {
@@ -101,10 +108,14 @@ impl Engine {
         if let Some(obstacle) = self.check_round(place, &exec)? {
             return obstructed(obstacle);
         }
+        if self.amplification(place.db, &exec) > self.space.growth.tolerance() {
+            return Err(refusal(OUT_OF_MEMORY));
+        }
         let Some(loan) = self.lend(&lock) else { return obstructed(Obstacle::TooLarge) };
         self.update_table(Kind::Lock(Part {
             id: lock.id,
             slot: lock.slot,
+            slots: lock.slots.clone(),
             rank: lock.rank,
             keys,
             db: place.db.into(),
@@ -126,9 +137,39 @@ impl Engine {
             return Ok(Some(Obstacle::Watch));
         }
         match self.refusal_of(place, exec) {
-            Some(cause) => Err(format!("-{}\r\n", discarded(cause)).into()),
+            Some(cause) => Err(refusal(cause)),
             None => Ok(None),
         }
+    }
+
+    /// About how much more than their own length the commands may add. Once they are staged, no limit can stop them.
+    fn amplification(&self, db: u16, exec: &ExecBody<'_>) -> usize {
+        let number = |arg: &[u8]| parse_i64(arg).map_or(0, |it| it.clamp(0, 1 << 32) as usize);
+        let bytes = |db, key: &[u8]| {
+            self.space.entry(db, key).map_or(0, |it| it.own_memory() + it.accounted())
+        };
+        let of_command = |(db, spec, args): (u16, &CommandSpec, &[&[u8]])| match spec.name {
+            "setrange" => number(args[2]).saturating_sub(bytes(db, args[1])),
+            "setbit" => (number(args[2]) / 8).saturating_sub(bytes(db, args[1])),
+            "bitfield" => {
+                // `#n` counts fields, of 64 bits at most.
+                let end = |it: &&[u8]| {
+                    it.strip_prefix(b"#").map_or_else(|| number(it) / 8, |it| number(it) * 8)
+                };
+                let types = args.windows(2).filter(|it| matches!(it[0].first(), Some(b'i' | b'u')));
+                types.map(|it| end(&it[1])).max().unwrap_or(0).saturating_sub(bytes(db, args[1]))
+            }
+            // What is stored is made of the values that are only read.
+            _ if spec.flags.has(flag::DENYOOM) => {
+                let keys = command::keys(spec, args).unwrap_or_default();
+                keys.iter()
+                    .filter(|it| it.flags.has(key::RO))
+                    .map(|it| bytes(db, args[it.index as usize]))
+                    .sum()
+            }
+            _ => 0,
+        };
+        self.commands_of(db, exec).map(of_command).sum()
     }
 
     /// `None`: it would be too much.
@@ -162,7 +203,10 @@ impl Engine {
             Some(())
         };
         let mut lent = BTreeSet::new();
-        for claim in lock.claims.iter().filter(|it| it.access() != Access::Nothing) {
+        // COPY and MOVE may name any database.
+        let is_lent =
+            |it: &&Claim| it.access() != Access::Nothing && (it.db as usize) < space.dbs.len();
+        for claim in lock.claims.iter().filter(is_lent) {
             lent.insert((claim.db, &claim.key[..]));
             lend(claim.clone(), space.entry(claim.db as u16, &claim.key).filter(is_live))?;
         }

@@ -8,10 +8,11 @@ use crate::store::{Undo, hash};
 use foldhash::fast::FixedState;
 use holdfast_proto::transaction::STRAYED;
 use std::collections::HashMap;
+use std::ops::RangeInclusive;
 
 /// Of the copies that make an undo possible: for a script that has often kept to its keys, and for any other.
 pub(super) const QUICK_BYTES: usize = 16 << 10;
-pub(super) const CAREFUL_BYTES: usize = 64 << 20;
+const CAREFUL_BYTES: RangeInclusive<usize> = 64 << 20..=1 << 30;
 
 /// After so many runs a script is taken to keep to its keys.
 const CAREFUL_RUNS: u8 = 16;
@@ -28,6 +29,11 @@ pub(crate) struct Strays {
 }
 
 impl Engine {
+    /// As far as the shard has room.
+    pub(super) fn careful_bytes(&self) -> usize {
+        self.space.growth.tolerance().clamp(*CAREFUL_BYTES.start(), *CAREFUL_BYTES.end())
+    }
+
     /// Before a request whose first script has this name or text.
     pub(super) fn expect_stray(&mut self, script: &[u8]) {
         let Strays { runs, present } = &mut self.strays;
@@ -39,7 +45,8 @@ impl Engine {
             *runs = runs.map(|runs| runs.saturating_add(1));
             runs.is_none_or(|runs| runs <= CAREFUL_RUNS)
         });
-        self.space.undo = Some(Undo::within(if is_careful { CAREFUL_BYTES } else { QUICK_BYTES }));
+        self.space.undo =
+            Some(Undo::within(if is_careful { self.careful_bytes() } else { QUICK_BYTES }));
     }
 
     /// After that request, whose reply stands from `start` on.

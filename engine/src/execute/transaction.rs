@@ -143,6 +143,10 @@ impl Engine {
                     reply.error(text);
                     return Verdict::Unchanged;
                 }
+                Some(Entrance::Skipped) => {
+                    reply.ok();
+                    return Verdict::Unchanged;
+                }
                 Some(Entrance::Closed) => {
                     self.space.note_stray();
                     return Verdict::Unchanged;

@@ -205,12 +205,14 @@ impl Engine {
     ) {
         let (mut kind, mut looked_at, mut promised) = (None, None, 0);
         for order in self.space.waiters.waiting_for(place) {
+            let is_peek = self.space.waiters.get(order).is_some_and(is_peek);
             let len = || self.space.entry(place.0, &place.1)?.value().aggregate_len();
-            if promised > 0 && len().is_some_and(|len| len <= promised) {
+            // One that takes at once would take the element of a waiter before it.
+            if promised > 0 && (!is_peek || len().is_some_and(|len| len <= promised)) {
+                promised = usize::MAX;
                 self.put_off(order, PROMISED_MS);
                 continue;
             }
-            let is_peek = self.space.waiters.get(order).is_some_and(is_peek);
             // Only a waiter that has run can have changed it.
             if looked_at.replace(*position) != Some(*position) {
                 kind = self.kind_of(place);
@@ -292,7 +294,8 @@ impl Engine {
         if waiter.suspended || (Some(wanted) != kind && wanted != BlockKind::StreamGroup) {
             return false;
         }
-        if self.space.transactions.has_locks() && self.is_command_locked(waiter.db, &waiter.command)
+        if self.space.transactions.has_locks()
+            && self.is_command_locked(waiter.db, waiter.name.slot, &waiter.command)
         {
             self.put_off(order, LOCKED_MS);
             return true;

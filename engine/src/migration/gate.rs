@@ -51,8 +51,7 @@ impl Engine {
                 self.migration.gate_of_keys(epoch, || false)
             }
         };
-        let locks =
-            if self.is_read_locked(read.op, read.db, body) { Gate::Locked } else { Gate::Open };
+        let locks = if self.is_read_locked(read, body) { Gate::Locked } else { Gate::Open };
         keys.max(locks).max(self.gate_of_slot(read.slot))
     }
 

@@ -107,6 +107,10 @@ impl<'a> Host<'a> {
     pub(super) fn call(&mut self, args: &[&[u8]], is_loading: bool) -> Result<(), CallError> {
         self.reply.clear();
         let spec = self.admit(args, is_loading)?;
+        if !self.enter(spec, args)? {
+            encode::ok(self.reply);
+            return Ok(());
+        }
         self.out_of_memory &= !spec.is_write();
         if spec.name == "select" {
             self.select(args[1])?;
@@ -219,10 +223,16 @@ impl<'a> Host<'a> {
         {
             return Err(CallError::Refused(OUT_OF_MEMORY.into()));
         }
+        Ok(spec)
+    }
+
+    /// Whether the shard has what a command needs; false if the command is only taken as done.
+    fn enter(&mut self, spec: &CommandSpec, args: &[&[u8]]) -> Result<bool, CallError> {
         match self.space.enter(self.db, spec, args) {
-            Some(Entrance::Open) => Ok(spec),
+            Some(Entrance::Open) => Ok(true),
+            Some(Entrance::Skipped) => Ok(false),
             Some(Entrance::Refused(text)) => Err(CallError::Refused(text.into())),
-            None if self.keeps_to_its_slots(spec, args) => Ok(spec),
+            None if self.keeps_to_its_slots(spec, args) => Ok(true),
             None | Some(Entrance::Closed) => {
                 self.space.note_stray();
                 Err(CallError::Stop(Stop::Refused(STRAYED)))

@@ -74,6 +74,11 @@ pub(crate) fn is_lost(reply: &[u8]) -> bool {
     )
 }
 
+/// Whether a reply is the error [`frame::POISONED`].
+pub(crate) fn is_poisoned(reply: &[u8]) -> bool {
+    reply.strip_prefix(b"-").is_some_and(|text| text.starts_with(frame::POISONED.as_bytes()))
+}
+
 /// Whether a reply is the error [`STRAYED`].
 pub(crate) fn has_strayed(reply: &[u8]) -> bool {
     reply.strip_prefix(b"-").is_some_and(|text| text.starts_with(STRAYED.as_bytes()))

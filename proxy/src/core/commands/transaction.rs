@@ -26,7 +26,7 @@ use holdfast_proto::frame::{RecordOp, Watch, flags};
 use holdfast_proto::placement::Placement;
 use holdfast_proto::resp::{RawRequest, ReplyScanner, encode};
 use holdfast_proto::slot::Slot;
-use holdfast_proto::transaction::is_about_all_keys;
+use holdfast_proto::transaction::{is_about_all_keys, sort_patterns};
 use std::collections::VecDeque;
 
 /// Commands of one transaction together hold at most this many bytes. A guess far above use.
@@ -534,6 +534,16 @@ impl WorkerCore {
                 let is_about_more = is_code || matches!(spec.name, "flushall" | "swapdb");
                 map.has_several_shards() && (is_about_more || !by_rule && is_about_all_keys(spec))
             };
+            // On one shard these would wait for a moment without any lock, which may never come.
+            let needs_no_locks = || {
+                let args = || request.iter().collect::<Vec<_>>();
+                spec.name == "flushdb"
+                    || spec.name.starts_with("sort")
+                        && sort_patterns(spec, &args()).next().is_some()
+            };
+            if map.has_several_shards() && self.topology.has_transactions() && needs_no_locks() {
+                return None;
+            }
             match self.route(db, spec, request) {
                 _ if matches!(handler, Handler::Local(_) | Handler::Push(_)) => {}
                 Route::One { shard, slot } if !is_for_all(true) => meet(shard, slot)?,

@@ -16,6 +16,7 @@ use holdfast_proto::acl::split_caller;
 use holdfast_proto::command::{self, CommandSpec};
 use holdfast_proto::frame::Watch;
 use holdfast_proto::resp::{ReplyScanner, encode, parse_array};
+use holdfast_proto::slot::Slot;
 use holdfast_proto::transaction::{self, Access, Claim, Pattern, Rank};
 use smallvec::SmallVec;
 use std::collections::BTreeMap;
@@ -88,6 +89,8 @@ pub(super) struct Part {
     /// Names it.
     pub(super) slot: u32,
     pub(super) claims: Vec<Claim>,
+    /// Of the keys that it has.
+    pub(super) slots: Vec<u32>,
     pub(super) watches: Vec<Watch>,
     commands: Vec<Bytes>,
     /// After its commands so far.
@@ -119,6 +122,7 @@ struct Key<'a> {
     /// Among the arguments.
     at: usize,
     access: Access,
+    slot: Slot,
     shard: ShardIndex,
 }
 
@@ -149,9 +153,9 @@ impl<'a> Step<'a> {
         let spec = command::resolve(args[0], args.get(1).copied()).map_err(|_| respond::SYNTAX)?;
         let mut keys = SmallVec::new();
         for (db, at, access) in transaction::named_keys(spec, *db, &args) {
-            let shard = locator.map.shard_of(locator.rules.slot_of(db, args[at]));
-            let shard = shard.ok_or(respond::SLOT_NOT_SERVED)?;
-            keys.push(Key { name: (db, args[at]), at, access, shard });
+            let slot = locator.rules.slot_of(db, args[at]);
+            let shard = locator.map.shard_of(slot).ok_or(respond::SLOT_NOT_SERVED)?;
+            keys.push(Key { name: (db, args[at]), at, access, slot, shard });
         }
         if spec.name == "select" {
             *db = number(args[1]).unwrap_or(*db);
@@ -232,8 +236,13 @@ impl Plan {
             plan.parts[part].watches.push(*watch);
         }
         for (&(db, key), &access) in &borrowed {
-            let shard = locator.map.shard_of(locator.rules.slot_of(db, key));
-            let part = plan.part(locator, work, shard.ok_or(respond::SLOT_NOT_SERVED)?);
+            let slot = locator.rules.slot_of(db, key);
+            let part = plan.part(
+                locator,
+                work,
+                locator.map.shard_of(slot).ok_or(respond::SLOT_NOT_SERVED)?,
+            );
+            plan.parts[part].slots.push(slot.get().into());
             let access = match access {
                 _ if part == 0 => Access::Nothing,
                 Access::Push | Access::Add if everything => Access::Value,
@@ -245,8 +254,13 @@ impl Plan {
         for step in &steps {
             let source = plan.add(locator, work, step, &borrowed);
             plan.sources.push(source);
-            plan.keys.extend(step.keys.iter().map(|key| hash(key.name)));
+            for key in &step.keys {
+                let part = plan.part(locator, work, key.shard);
+                plan.parts[part].slots.push(key.slot.get().into());
+                plan.keys.push(hash(key.name));
+            }
         }
+        plan.parts.iter_mut().for_each(|part| part.slots.dedup());
         plan.keys.extend((rank > Rank::Ordinary).then_some(0));
         Ok(plan)
     }
@@ -256,7 +270,15 @@ impl Plan {
         self.parts.iter().position(|part| part.shard == shard).unwrap_or_else(|| {
             let slot = locator.map.keyless_slot(shard).get().into();
             let (claims, watches, commands) = (Vec::new(), Vec::new(), Vec::new());
-            self.parts.push(Part { shard, slot, claims, watches, commands, db: work.db });
+            self.parts.push(Part {
+                shard,
+                slot,
+                slots: Vec::new(),
+                claims,
+                watches,
+                commands,
+                db: work.db,
+            });
             self.parts.len() - 1
         })
     }

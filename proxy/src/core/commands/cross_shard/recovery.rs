@@ -3,10 +3,10 @@
 //! Nothing is tried twice here. A shard goes on reporting the transaction as long as it has anything of it.
 
 use super::rounds::outcome_of;
-use crate::core::WorkerCore;
 use crate::core::upstream::Owner;
+use crate::core::{WorkerCore, respond};
 use bytes::Bytes;
-use holdfast_proto::frame::{POISONED, RecordOp};
+use holdfast_proto::frame::RecordOp;
 use holdfast_proto::transaction::answer::Outcome;
 use holdfast_proto::transaction::settle::Step;
 use holdfast_proto::transaction::{self, Changes, Finish, Id, Ids, Settle, Stalled};
@@ -104,9 +104,7 @@ impl WorkerCore {
                 }
                 self.cross_shard.finished.entry(id.home).or_default().push(id);
             }
-            (true, None)
-                if payload.get(1..).is_some_and(|it| it.starts_with(POISONED.as_bytes())) =>
-            {
+            (true, None) if respond::is_poisoned(payload) => {
                 tracing::error!(
                     slot,
                     "dropping a part of a committed transaction that ends primaries"

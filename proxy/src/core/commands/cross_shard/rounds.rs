@@ -39,6 +39,7 @@ const TOO_DEEP: &str =
     "ERR The script goes from key to key on other shards too often; nothing was executed";
 const REPLY_LOST: &str =
     "ERR the transaction was executed, but a shard has no primary or has lost its reply";
+const TORN: &str = "OUTCOMEUNKNOWN A shard's part of this write has ended its primary; the other parts were executed";
 const DISCARDED: &[u8] = b"-EXECABORT Transaction discarded because of: ";
 
 pub(super) struct Transaction {
@@ -136,6 +137,7 @@ impl Transaction {
         Lock {
             id: Some(self.id),
             slot: of.slot,
+            slots: of.slots.clone(),
             rank: self.rank().into(),
             patience_ms: self.patience_ms(),
             watches: of
@@ -509,7 +511,12 @@ impl WorkerCore {
         match outcome_of(payload) {
             Some(Outcome::Finished(reply)) => replies[part] = reply,
             Some(_) => {}
-            None => *is_open = true,
+            None => {
+                *is_open = true;
+                if respond::is_poisoned(payload) {
+                    replies[part] = respond::error_bytes(TORN);
+                }
+            }
         }
         self.end_finishing(number);
     }
@@ -521,7 +528,7 @@ impl WorkerCore {
         };
         // A part that has not finished keeps its keys locked, so none of it is missed.
         let reply = transaction.plan.reply(&transaction.work, replies);
-        // A reply that is too long is an error in the place of an array.
+        // An error in the place of an array is about the whole.
         let error = replies.iter().find(|reply| reply.starts_with(b"-")).cloned();
         if replies.len() > 1 && !is_open {
             self.cross_shard.finished.entry(transaction.id.home).or_default().push(transaction.id);
@@ -534,7 +541,7 @@ impl WorkerCore {
         }
         self.end_transaction(
             number,
-            &reply.or(error).unwrap_or_else(|| respond::error_bytes(REPLY_LOST)),
+            &error.or(reply).unwrap_or_else(|| respond::error_bytes(REPLY_LOST)),
         );
     }
 

@@ -111,15 +111,16 @@ impl Wait {
         reply.freeze()
     }
 
-    /// An array or map of all streams that have entries. Those were delivered, so they go before another stream's error.
+    /// An array or map of all streams that have entries. Those that a group has delivered go before another
+    /// stream's error.
     fn entries(&self) -> Bytes {
         let answers = || self.answers.iter().flatten();
         let is_found = |it: &&Bytes| it.starts_with(b"*1\r\n") || it.starts_with(b"%1\r\n");
-        let Some(first) = answers().find(is_found) else {
-            return answers()
-                .find(|it| it.starts_with(b"-"))
-                .cloned()
-                .unwrap_or_else(|| self.null());
+        let error = answers().find(|it| it.starts_with(b"-"));
+        let Some(first) =
+            answers().find(is_found).filter(|_| error.is_none() || self.resolved.spec.is_write())
+        else {
+            return error.cloned().unwrap_or_else(|| self.null());
         };
         let mut reply =
             format!("{}{}\r\n", char::from(first[0]), answers().filter(is_found).count())
