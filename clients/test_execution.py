@@ -75,6 +75,26 @@ class Pushes(Servers):
 
         self.assertEqual(self.same(program)[1:3], ["PONG", ["invalidate", ["k"]]])
 
+    def test_tracking_goes_by_what_a_read_only_script_reads_not_by_what_it_declares(self):
+        script = "return redis.call('get', '{k}read')"
+        library = ("#!lua name=reader\nredis.register_function{function_name='reader', flags={'no-writes'},"
+                   f" callback=function() {script} end}}")
+
+        def program(server):
+            seen = []
+            with server.connect() as writer:
+                writer("FUNCTION", "LOAD", "REPLACE", library)
+                sha = writer("SCRIPT", "LOAD", script)
+                for call in [("EVAL_RO", script), ("EVALSHA_RO", sha), ("FCALL_RO", "reader")]:
+                    with server.connect(resp3=True) as reader:
+                        reader("CLIENT", "TRACKING", "ON"), reader(*call, 1, "{k}declared")
+                        writer("SET", "{k}declared", 1), writer("SET", "{k}read", 1)
+                        seen.append(reader.pushes(1))
+                writer("FUNCTION", "DELETE", "reader")
+            return seen
+
+        self.assertEqual(self.same(program), [[["invalidate", ["{k}read"]]]] * 3)
+
     def test_what_is_read_last_stays_tracked(self):
         cases = [("NOLOOP", ("EVAL", "redis.call('del', KEYS[1]) return redis.call('exists', KEYS[1])", 1, "s")),
                  ("OPTOUT", ("XREAD", "BLOCK", 100, "STREAMS", "s", 0))]

@@ -108,6 +108,7 @@ pub fn frames() -> Vec<Vec<u8>> {
             secret: [2; 32],
             worker: WorkerId(3),
             nested_calls: true,
+            tracked_keys: true,
             founding: Default::default(),
             node: holdfast_proto::ids::NodeId(4),
         },

@@ -95,6 +95,7 @@ pub struct Link {
     pub(crate) wants_moments: AtomicBool,
     pub(crate) wants_slow: AtomicBool,
     pub(crate) wants_nested_calls: AtomicBool,
+    pub(crate) wants_tracked_keys: AtomicBool,
     changed: Notify,
     ended: Notify,
 }
@@ -135,6 +136,7 @@ impl Link {
             wants_moments: AtomicBool::new(false),
             wants_slow: AtomicBool::new(false),
             wants_nested_calls: AtomicBool::new(false),
+            wants_tracked_keys: AtomicBool::new(false),
             changed: Notify::new(),
             ended: Notify::new(),
         })
@@ -199,6 +201,11 @@ impl Link {
     /// Its worker understands [`Response::NestedCalls`].
     pub(crate) fn want_nested_calls(&self) {
         self.wants_nested_calls.store(true, Ordering::Relaxed);
+    }
+
+    /// Its worker understands [`Response::Tracked`].
+    pub(crate) fn want_tracked_keys(&self) {
+        self.wants_tracked_keys.store(true, Ordering::Relaxed);
     }
 
     /// Something has come behind the hello, so the worker has had the answer to that.

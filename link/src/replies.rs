@@ -286,6 +286,11 @@ impl Replies {
         self.gathered(worker).is_some_and(|out| out.link.wants_nested_calls.load(Ordering::Relaxed))
     }
 
+    /// See [`Link::want_tracked_keys`].
+    pub fn wants_tracked_keys(&mut self, worker: WorkerId) -> bool {
+        self.gathered(worker).is_some_and(|out| out.link.wants_tracked_keys.load(Ordering::Relaxed))
+    }
+
     /// Bytes that wait to be written to a worker, or for a commit.
     #[inline]
     pub fn backlog(&mut self, worker: WorkerId) -> usize {

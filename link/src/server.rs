@@ -54,6 +54,7 @@ pub struct Hello {
     pub worker: WorkerId,
     version: u16,
     nested_calls: bool,
+    tracked_keys: bool,
     pub founding: Founding,
 }
 
@@ -144,6 +145,9 @@ pub fn welcome(node: NodeId, links: &LinkTable, hello: Hello) -> Arc<Link> {
     if hello.nested_calls {
         link.want_nested_calls();
     }
+    if hello.tracked_keys {
+        link.want_tracked_keys();
+    }
     link.push_response(&Response::HelloOk { node });
     link.push_response(&Response::Follows { version: links.followed_version() });
     link
@@ -198,6 +202,7 @@ pub fn take_hello(server: &Server, buffer: &mut BytesMut) -> anyhow::Result<Hell
         founding,
         node: meant,
         nested_calls,
+        tracked_keys,
     } = request
     else {
         anyhow::bail!("the first frame is not a hello");
@@ -213,7 +218,7 @@ pub fn take_hello(server: &Server, buffer: &mut BytesMut) -> anyhow::Result<Hell
     anyhow::ensure!(is_meant, "this is node {:#}", server.node);
     check_founding(&server.links, founding)?;
     let _ = buffer.split_to(len);
-    Ok(Hello { worker, version, nested_calls, founding })
+    Ok(Hello { worker, version, nested_calls, tracked_keys, founding })
 }
 
 /// Nodes, shards and slots epochs of two foundings have the same numbers: the worker would go by the slots and users of another cluster.

@@ -10,6 +10,7 @@ mod leases;
 mod links;
 mod memory;
 mod replicas;
+mod tracking;
 
 /// Not a test: the life of a node that a test has started.
 #[test]

@@ -95,6 +95,8 @@ pub enum Request {
         node: NodeId,
         /// Asks for [`Response::NestedCalls`].
         nested_calls: bool,
+        /// Asks for [`Response::Tracked`].
+        tracked_keys: bool,
     },
     /// `record` is the encoded header and body ([`RecordHeader`]), not decoded here.
     Write {
@@ -212,6 +214,7 @@ pub enum Response {
     Invalidate { keys: Bytes },
     /// A script or transaction with [`flags::TRACK`] was executed, and the primary remembers the keys that it has read.
     /// Laid out as [`Self::Invalidate`], and sent ahead of the request's answer, in order with its own invalidations.
+    /// Only on links that have asked for it.
     Tracked { keys: Bytes },
 }
 
@@ -313,8 +316,17 @@ impl ReadRequest {
 impl Request {
     pub fn encode(&self, out: &mut BytesMut) {
         match self {
-            Self::Hello { version, cluster_id, secret, worker, founding, node, nested_calls } => {
-                out.put_u32_le(1 + 2 + 16 + 32 + 8 + 1 + 8 + 8 + 8);
+            Self::Hello {
+                version,
+                cluster_id,
+                secret,
+                worker,
+                founding,
+                node,
+                nested_calls,
+                tracked_keys,
+            } => {
+                out.put_u32_le(1 + 2 + 16 + 32 + 8 + 1 + 8 + 8 + 8 + 1);
                 out.put_u8(KIND_HELLO);
                 out.put_u16_le(*version);
                 out.put_slice(cluster_id);
@@ -325,6 +337,7 @@ impl Request {
                 out.put_u64_le(founding.0);
                 out.put_u64_le(node.0);
                 out.put_u64_le((*nested_calls).into());
+                out.put_u8((*tracked_keys).into());
             }
             Self::Write { shard, record } => {
                 out.put_u32_le((1 + 4 + record.len()) as u32);
@@ -364,6 +377,8 @@ impl Request {
                 node: NodeId(u64::from_le_bytes(take(&mut body)?)),
                 // Proxies of the release ea595525 end before this field.
                 nested_calls: body.starts_with(&1u64.to_le_bytes()),
+                // Those of the bridge end before this one.
+                tracked_keys: body.get(8) == Some(&1),
             },
             KIND_WRITE => {
                 let shard = ShardId(u32::from_le_bytes(take(&mut body)?));
@@ -525,6 +540,7 @@ pub enum RequestRef<'a> {
         founding: Founding,
         node: NodeId,
         nested_calls: bool,
+        tracked_keys: bool,
     },
     /// `record` is a whole record: header and body.
     Write {
@@ -624,6 +640,8 @@ impl<'a> RequestRef<'a> {
                 node: NodeId(u64::from_le_bytes(*take_ref(&mut body)?)),
                 // Proxies of the release ea595525 end before this field.
                 nested_calls: body.starts_with(&1u64.to_le_bytes()),
+                // Those of the bridge end before this one.
+                tracked_keys: body.get(8) == Some(&1),
             },
             KIND_WRITE => {
                 let shard = ShardId(u32::from_le_bytes(*take_ref(&mut body)?));

@@ -37,6 +37,11 @@ impl Engine {
         self.space.effects.move_to(out);
     }
 
+    /// Has the next read, which is a script, name the keys that it reads among its effects.
+    pub fn track_next_read(&mut self) {
+        self.space.effects.track();
+    }
+
     /// Executes a read-only command, or tells the versions of watched keys, and appends the reply.
     /// `now_ms` is the greater of [`Engine::time_ms`] and the wall clock.
     pub fn read(
@@ -114,7 +119,7 @@ impl Engine {
             self.space.uncommitted.begin_read(false);
         } else if saw_due {
             out.truncate(start);
-            self.space.effects.list.clear();
+            self.space.effects.clear();
             self.space.effects.nested_calls.clear();
             return ReadOutcome::Expired;
         }

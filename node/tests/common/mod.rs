@@ -357,6 +357,7 @@ impl Link {
             secret: SECRET,
             worker: WorkerId(worker),
             nested_calls: false,
+            tracked_keys: false,
             founding: holdfast_proto::topology::Founding(founding),
             node: holdfast_proto::ids::NodeId(node),
         })?;

@@ -27,6 +27,7 @@ fn requests() -> Vec<Request> {
             secret: [2; 32],
             worker: WorkerId(5),
             nested_calls: true,
+            tracked_keys: true,
             founding: Founding(6),
             node: NodeId(7),
         },

@@ -756,8 +756,6 @@ impl WorkerCore {
         if self.clients.of_generation(index, generation).is_none() {
             return;
         }
-        // A cached reply, or one of a former primary, is of keys that nobody watches over.
-        let is_tracked = request.is_tracked && self.upstream.is_answered_by_primary(request.shard);
         match (request.kind, status) {
             (Kind::Read(ReadOp::WatchVersions), AnswerStatus::WatchVersions) => {
                 self.take_watches(index, request, payload);
@@ -768,7 +766,8 @@ impl WorkerCore {
                 self.clients.answer(index, reply, payload);
             }
             (Kind::Write(RecordOp::Exec), _) => {
-                let untracked = if is_tracked { &Bytes::new() } else { &request.body };
+                let untracked =
+                    if self.is_tracked_by_primary(request) { &Bytes::new() } else { &request.body };
                 self.finish_exec(index, reply, payload, untracked);
             }
             _ => {
@@ -777,11 +776,7 @@ impl WorkerCore {
                 }
                 self.clients.answer(index, reply, payload);
                 if request.flags & flags::TRACK != 0 {
-                    match request.kind {
-                        Kind::Read(_) => self.remember_read_keys(request),
-                        Kind::Write(_) if is_tracked => {}
-                        Kind::Write(_) => self.invalidate_read(asker, &request.body),
-                    }
+                    self.track_answer(asker, request, payload);
                 } else if self.is_overtaken(asker)
                     && (request.attempts > 1
                         || !self.upstream.is_answered_by_primary(request.shard))

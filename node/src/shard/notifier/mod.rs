@@ -11,7 +11,7 @@ use crate::shared::NodeShared;
 use crate::shared::replica::ShardShared;
 use holdfast_engine::{Effect, Engine, Outcomes, Watched};
 use holdfast_link::Subscribers;
-use holdfast_link::{Replies, SharedMessage, begin_answer, finish_answer};
+use holdfast_link::{Replies, SharedMessage, Ticket, begin_answer, finish_answer};
 use holdfast_memory::growth_bytes_max;
 use holdfast_memory::pool::Class;
 use holdfast_platform::clock;
@@ -28,7 +28,7 @@ use holdfast_proto::resp::encode;
 use smallvec::SmallVec;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tracking::Tracked;
+use tracking::{Tracked, keys_read};
 
 /// Publishers wait so long for links that together write less than [`PROGRESS_BYTES`].
 const PILED_UP_MAX: Duration = Duration::from_secs(2);
@@ -320,22 +320,33 @@ impl Notifier {
         out
     }
 
-    /// Tells what a read noticed whose answer begins at `start` of the worker's output.
+    /// Tells what a read noticed whose answer begins at `start` of the worker's output. `newest`: the last uncommitted entry.
     pub(super) fn deliver_read_effects(
         &mut self,
         engine: &mut Engine,
         replies: &mut Replies,
-        worker: WorkerId,
-        tag: u64,
+        newest: Option<Ticket>,
+        (worker, tag): (WorkerId, u64),
         start: usize,
     ) {
         let mut effects = Vec::new();
         engine.take_read_effects(&mut effects);
-        let told = self.told_of_script(worker, tag, &effects);
+        let mut told = self.told_of_script(worker, tag, &effects);
+        let is_tracked = effects.contains(&Effect::Tracked);
+        if is_tracked {
+            told.append(&mut self.remember_reads(replies, keys_read(&effects), (worker, tag)));
+        }
         if !told.is_empty()
             && let Some(out) = replies.output(worker)
         {
             out.splice(start..start, told);
+        }
+        if effects.contains(&Effect::AllChanged) {
+            // It has read more keys than are named.
+            self.invalidate(replies, worker, 0, &[]);
+        }
+        if is_tracked {
+            self.forget_surplus(engine, replies, newest);
         }
         self.deliver(engine, replies, &effects, || Source::Nowhere);
     }

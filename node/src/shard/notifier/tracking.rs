@@ -119,8 +119,17 @@ impl Tracked {
     }
 }
 
+/// What a tracked script has read.
+pub(super) fn keys_read(effects: &[Effect]) -> BTreeSet<&[u8]> {
+    let keys = effects.iter().filter_map(|effect| match effect {
+        Effect::Read { key } => Some(&key[..]),
+        _ => None,
+    });
+    keys.collect()
+}
+
 impl super::Notifier {
-    /// A tracked read was served.
+    /// A tracked read other than a script was served. Its worker finds the same keys in it.
     pub(in crate::shard) fn remember_reader(
         &mut self,
         engine: &mut Engine,
@@ -160,29 +169,44 @@ impl super::Notifier {
                 _ => {}
             }
         }
-        self.remember_reads(replies, outdated, record);
-        self.deliver_invalidations(replies, effects, (record.worker, record.tag));
-        self.remember_reads(replies, current, record);
+        let request = (record.worker, record.tag);
+        self.announce_reads(replies, outdated, request);
+        self.deliver_invalidations(replies, effects, request);
+        self.announce_reads(replies, current, request);
         self.forget_surplus(engine, replies, replies.holding());
     }
 
-    fn remember_reads(
+    fn announce_reads(
         &mut self,
         replies: &mut Replies,
         keys: BTreeSet<&[u8]>,
-        record: &RecordHeader,
+        request: (WorkerId, u64),
     ) {
-        let keys = Vec::from_iter(keys);
-        keys.iter().for_each(|key| self.tracked.add(key, record.worker));
-        let Some(out) = replies.output(record.worker) else { return };
-        let start = out.len();
-        push_tracked(out, record.tag, &keys);
-        let bytes = out.len() - start;
-        replies.count_unasked(record.worker, bytes);
+        let frame = self.remember_reads(replies, keys, request);
+        if let Some(out) = replies.output(request.0) {
+            out.extend_from_slice(&frame);
+            replies.count_unasked(request.0, frame.len());
+        }
+    }
+
+    /// Returns the frame that names the keys to the worker, to be sent ahead of the answer. It is empty for a worker that
+    /// does not know that frame, and goes by the keys that a script declares.
+    pub(super) fn remember_reads(
+        &mut self,
+        replies: &mut Replies,
+        keys: BTreeSet<&[u8]>,
+        (worker, tag): (WorkerId, u64),
+    ) -> Vec<u8> {
+        let (keys, mut frame) = (Vec::from_iter(keys), Vec::new());
+        keys.iter().for_each(|key| self.tracked.add(key, worker));
+        if replies.wants_tracked_keys(worker) {
+            push_tracked(&mut frame, tag, &keys);
+        }
+        frame
     }
 
     /// After keys were added. `newest`: the last uncommitted entry.
-    fn forget_surplus(
+    pub(super) fn forget_surplus(
         &mut self,
         engine: &mut Engine,
         replies: &mut Replies,
@@ -258,7 +282,13 @@ impl super::Notifier {
         }
     }
 
-    fn invalidate(&self, replies: &mut Replies, worker: WorkerId, cause: u64, keys: &[&[u8]]) {
+    pub(super) fn invalidate(
+        &self,
+        replies: &mut Replies,
+        worker: WorkerId,
+        cause: u64,
+        keys: &[&[u8]],
+    ) {
         replies.refresh(&self.node.links);
         let Some(out) = replies.output(worker) else { return };
         let start = out.len();

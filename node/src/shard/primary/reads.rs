@@ -479,6 +479,11 @@ impl Executor {
         let resp3 = read.flags & flags::RESP3 != 0;
         faults::strike(body, || true);
         self.engine.heed_flags(read.flags);
+        let is_tracked = read.flags & flags::TRACK != 0;
+        let is_tracked_script = is_tracked && reads_by_script(body);
+        if is_tracked_script {
+            self.engine.track_next_read();
+        }
         let begun = self.statistics.slots.is_on().then(|| (clock::instant(), out.len()));
         let outcome =
             transient::count(|| self.engine.read(now_ms, read.db, resp3, read.op, body, out));
@@ -519,13 +524,13 @@ impl Executor {
                     self.notifier.deliver_read_effects(
                         &mut self.engine,
                         &mut self.replies,
-                        worker,
-                        read.tag,
+                        self.pipeline.newest(),
+                        (worker, read.tag),
                         start,
                     );
                 }
                 self.notifier.deliver_nested_calls(&mut self.engine, &mut self.replies, worker);
-                if read.flags & flags::TRACK != 0 {
+                if is_tracked && !is_tracked_script {
                     self.notifier.remember_reader(
                         &mut self.engine,
                         &mut self.replies,

@@ -9,14 +9,16 @@
 //! - when a primary is gone, replaced, silent or refuses, its memory of keys may be lost or
 //!   incomplete: every tracking client is told to forget everything (the null invalidation);
 //! - an answer that comes from a node that is not, or no longer, known as the primary is followed
-//!   by an invalidation of its keys. So are reads inside transactions and reads that were split
-//!   over shards, whose reply is put together after their keys were read.
+//!   by an invalidation of its keys. So are reads that were split over shards, whose reply is put
+//!   together after their keys were read;
+//! - only the primary knows what a script has read, and names that ahead of the answer. An answer
+//!   that comes without, as a cached one does, is followed by the null invalidation.
 
 use super::pubsub::room;
 use super::redirect::Redirected;
 use crate::core::clients::Client;
 use crate::core::index::ClientIndex;
-use crate::core::upstream::{Asker, Owner, Request};
+use crate::core::upstream::{Asker, Kind, Request};
 use crate::core::{Action, Stats, WorkerCore, respond};
 use bytes::{Buf, Bytes, BytesMut};
 use holdfast_platform::names::{Aging, PREFIX_STEPS_MAX, prefixes_of};
@@ -200,18 +202,28 @@ impl WorkerCore {
         })
     }
 
-    /// The answer to a tracked read has been given to its client.
-    pub(crate) fn remember_read_keys(&mut self, request: &Request) {
-        let Owner::Client(Asker { client: index, generation, .. }) = request.owner else { return };
-        let tracked = self.clients.of_generation(index, generation);
-        if tracked.is_none_or(|client| client.tracking.is_none()) {
+    /// Whether the present primary has named the keys behind an answer. Nobody watches over those of a cached reply.
+    pub(crate) fn is_tracked_by_primary(&self, request: &Request) -> bool {
+        request.is_tracked && self.upstream.is_answered_by_primary(request.shard)
+    }
+
+    /// The answer to a tracked read or script has been given to its client.
+    pub(crate) fn track_answer(&mut self, asker: Asker, request: &Request, payload: &[u8]) {
+        let client = self.clients.get(asker.client);
+        if client.is_none_or(|it| it.tracking.is_none()) || self.is_tracked_by_primary(request) {
             return;
         }
-        let keys = keys_of(&request.body);
-        if !self.upstream.is_answered_by_primary(request.shard) {
-            return self.invalidate(index, &keys, None);
+        // A blocking read goes through the log, where the primary remembers no keys for it.
+        let is_remembered = matches!(request.kind, Kind::Read(_))
+            && self.upstream.is_answered_by_primary(request.shard);
+        match keys_of(&request.body) {
+            Some(keys) if is_remembered => {
+                self.remember_keys(keys, asker.client, asker.generation);
+            }
+            // No client caches an error, such as BUSY.
+            None if payload.starts_with(b"-") => {}
+            _ => self.invalidate_read(asker, &request.body),
         }
-        self.remember_keys(keys, index, generation);
     }
 
     /// What a script or transaction has read, ahead of its answer. The frame begins with its tag.
@@ -257,7 +269,9 @@ impl WorkerCore {
     /// A reply was made of keys read earlier: the client may not keep them.
     pub(crate) fn invalidate_read(&mut self, asker: Asker, raw: &Bytes) {
         let Some(client) = self.clients.get(asker.client) else { return };
-        let mut keys = keys_of(raw);
+        let Some(mut keys) = keys_of(raw) else {
+            return self.invalidate(asker.client, &[], Some(asker));
+        };
         if let Some(tracking) = client.tracking.as_deref().filter(|it| it.mode == Mode::Broadcast) {
             // Its prefixes do not overlap: only the last one before a key can be that key's.
             let last = |key: &Bytes| tracking.prefixes.range::<Bytes, _>(..=key).next_back();
@@ -484,15 +498,19 @@ impl WorkerCore {
 }
 
 /// The keys of a read, copied out of the buffer that it came in.
-fn keys_of(raw: &Bytes) -> Vec<Bytes> {
-    let Ok(args) = Args::parse(raw) else { return Vec::new() };
+/// `None` for a script, which may read other keys than it declares.
+fn keys_of(raw: &Bytes) -> Option<Vec<Bytes>> {
+    let Ok(args) = Args::parse(raw) else { return Some(Vec::new()) };
     let request = RawRequest { raw: raw.clone(), args };
     let args: SmallVec<&[u8], 16> = request.iter().collect();
     let (_, args) = split_caller(&args);
-    let subcommand = args.get(1).copied();
-    let Ok(spec) = command::resolve(args[0], subcommand) else { return Vec::new() };
-    let Ok(positions) = command::keys(spec, args) else { return Vec::new() };
-    positions.iter().map(|at| Bytes::copy_from_slice(args[at.index as usize])).collect()
+    let Ok(spec) = command::resolve(args[0], args.get(1).copied()) else { return Some(Vec::new()) };
+    if super::is_script(spec) {
+        return None;
+    }
+    let positions = command::keys(spec, args);
+    let positions = positions.iter().flat_map(|it| it.iter());
+    Some(positions.map(|at| Bytes::copy_from_slice(args[at.index as usize])).collect())
 }
 
 // ---- the commands --------------------------------------------------------------------------------

@@ -97,9 +97,11 @@ fn keys_read_before_broadcasting_are_not_told() {
 
 #[test]
 fn what_a_script_or_transaction_has_read_is_invalidated_after_its_reply() {
-    for (request, reply, told) in
-        [("EVAL script 1 k", "+v\r\n", "+v "), ("MULTI\nGET k\nEXEC", "*1\r\n+v\r\n", "*1 +v ")]
-    {
+    for (request, reply, told) in [
+        ("EVAL script 1 k", "+v\r\n", "+v "),
+        ("EVAL_RO script 0", "+v\r\n", "+v "),
+        ("MULTI\nGET k\nEXEC", "*1\r\n+v\r\n", "*1 +v "),
+    ] {
         for changes_in_its_batch in [false, true] {
             let mut world = World::new(1);
             let client = world.tracking_client("");
@@ -131,15 +133,13 @@ fn what_a_script_has_read_is_not_kept_unless_its_primary_tracks_it() {
     let eval = world.received_one(0);
     assert_eq!(eval.header().flags & TRACK, TRACK);
     world.reply(0, &eval, "+v\r\n");
-    assert_eq!(line(&world.told(client)), "+v >2 $10 invalidate *1 $1 k ");
+    assert_eq!(line(&world.told(client)), "+v >2 $10 invalidate _ ");
     world.send(client, "EVAL_RO script 1 k");
     let eval = world.received_one(0);
     let Received::Read(read) = &eval else { panic!("not a read") };
     assert_eq!(read.flags & TRACK, TRACK);
     world.reply(0, &eval, "+v\r\n");
-    assert_eq!(line(&world.told(client)), "+v ");
-    world.invalidate(0, 0, &["k"]);
-    assert_eq!(line(&world.told(client)), ">2 $10 invalidate *1 $1 k ");
+    assert_eq!(line(&world.told(client)), "+v >2 $10 invalidate _ ");
 }
 
 #[test]

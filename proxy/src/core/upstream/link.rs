@@ -83,8 +83,17 @@ impl Link {
         self.moment_ms = None;
         self.origin = None;
         let (version, node) = (LINK_VERSION, self.node);
-        Frame::Hello { version, cluster_id, secret, worker, founding, node, nested_calls: true }
-            .encode(&mut self.out);
+        Frame::Hello {
+            version,
+            cluster_id,
+            secret,
+            worker,
+            founding,
+            node,
+            nested_calls: true,
+            tracked_keys: true,
+        }
+        .encode(&mut self.out);
     }
 
     pub(crate) fn lost(&mut self) {
