@@ -186,12 +186,20 @@ class Blocking(Servers):
 
     def test_nothing_is_taken_for_a_client_that_has_gone(self):
         def program(server):
-            admin, lost = server.connect(), 0
+            admin, lost = server.connect(proxy=0), 0
+
+            def blocked():
+                return int(re.search(r"blocked_clients:(\d+)", admin("INFO clients"))[1])
+
+            others = blocked()
             for turn in range(60):
-                with server.connect() as gone:
+                with server.connect(proxy=0) as gone:
+                    ident = gone("CLIENT ID")
                     gone.send("BLPOP q 0")
-                    time.sleep(turn % 3 / 1000)
-                time.sleep(0.01)
+                    # It leaves before or after it has begun to wait.
+                    if turn % 2:
+                        until(lambda: re.search(r" flags=\w*b", admin(f"CLIENT LIST ID {ident}")))
+                until(lambda: not admin(f"CLIENT LIST ID {ident}") and blocked() <= others)
                 admin("RPUSH q element")
                 lost += admin("LPOP q") is None
             return lost
