@@ -162,7 +162,8 @@ class Sidekiq(Jobs):
             def enqueue(number):
                 push.stdin.write(f"{number}\n")
                 push.stdin.flush()
-                self.assertTrue(push.stdout.readline().strip(), "an id for each job")
+                if not push.stdout.readline().strip():
+                    self.fail(f"job {number} got no id{self.logs()}")
 
             with push:
                 count = self.enqueue_while_primaries_die(enqueue)
