@@ -43,6 +43,28 @@ class LikeRedis(Servers):
 
         self.assertEqual(self.same(program)[:3], [1, 2, 3])
 
+    def test_a_read_only_function_runs_once_though_it_meets_a_key_as_it_expires(self):
+        code = ("#!lua name=once\nlocal n = 0 redis.register_function{function_name='once', flags={'no-writes'},"
+                " callback=function(keys) n = n + 1 return {n, redis.call('exists', keys[1])} end}")
+
+        def program(server):
+            with server.connect() as c:
+                c("FUNCTION", "LOAD", "REPLACE", code)
+                counts = []
+
+                def has_expired():
+                    count, exists = c("FCALL_RO", "once", 1, "k")
+                    counts.append(count)
+                    return not exists
+
+                for _ in range(20):
+                    c("SET", "k", 1, "PX", 10)
+                    until(has_expired)
+                c("FUNCTION", "DELETE", "once")
+                return [count for count in range(1, counts[-1]) if count not in counts]
+
+        self.assertEqual(self.same(program), [])
+
     def test_watch_ignores_other_keys(self):
         def program(server):
             with contextlib.ExitStack() as stack:

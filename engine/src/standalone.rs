@@ -42,7 +42,7 @@ impl Standalone {
     pub fn call(&mut self, db: u16, command: &[u8]) -> Vec<u8> {
         let mut reply = Vec::new();
         match self.engine.read(self.time_ms, db, false, ReadOp::Command, command, &mut reply) {
-            ReadOutcome::Done | ReadOutcome::Dirty => reply,
+            ReadOutcome::Done | ReadOutcome::Dirty | ReadOutcome::Premature => reply,
             ReadOutcome::Expired | ReadOutcome::NotReadOnly => {
                 self.send(RecordHeader { db, ..self.header(RecordOp::Command) }, command).to_vec()
             }

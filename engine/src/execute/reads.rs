@@ -7,6 +7,7 @@ use crate::session::notifications::Effect;
 use crate::session::reply::Reply;
 use crate::store::Clock;
 use crate::store::hash;
+use holdfast_proto::command::Plan;
 use holdfast_proto::frame::{ReadOp, Watch};
 use holdfast_proto::resp::parse_array;
 use smallvec::SmallVec;
@@ -22,6 +23,9 @@ pub enum ReadOutcome {
     /// cluster time is behind could still show it later, so the caller gets a cluster time of at
     /// least `now_ms` applied (a Tick record) and reads again. Nothing was appended.
     Expired,
+    /// The same of a script, which must not run twice: libraries have variables. The reply was appended, but must not
+    /// leave before a cluster time of `now_ms` is committed.
+    Premature,
     /// The command may write; it has to go through the log. Nothing was appended.
     NotReadOnly,
 }
@@ -114,10 +118,11 @@ impl Engine {
         self.holding.skipped = ctx.reply.skipped();
         let (saw_due, is_blocked) = (ctx.keys.saw_due(), ctx.blocked.is_some());
         self.space.end_lookups(&self.cfg.limits);
-        if saw_due && clock.now_ms == self.time_ms {
+        let is_premature = saw_due && clock.now_ms > self.time_ms;
+        if saw_due && !is_premature {
             // An entry has reached that time, but may never be committed.
             self.space.uncommitted.begin_read(false);
-        } else if saw_due {
+        } else if is_premature && command.spec.plan != Plan::Script {
             out.truncate(start);
             self.space.effects.clear();
             self.space.effects.nested_calls.clear();
@@ -129,7 +134,7 @@ impl Engine {
             return ReadOutcome::NotReadOnly;
         }
         self.holding.end_reply(out, start);
-        ReadOutcome::Done
+        if is_premature { ReadOutcome::Premature } else { ReadOutcome::Done }
     }
 
     fn watch_versions(

@@ -47,7 +47,7 @@ pub(super) fn run(ctx: &mut Ctx<'_>, call: &Invocation<'_>, flags: Option<Flags>
             run.host.take().map_or_default(|it| (it.saw_due, it.has_written));
         drop(run);
         let stop = outcome.as_ref().err().and_then(Failure::stop);
-        // A read that has met an expired key runs again, but not one that was stopped.
+        // The error of a script that was stopped tells nothing of its keys, and need not wait for their expiry to be logged.
         if saw_due && stop.is_none() {
             ctx.keys.note_due();
         }

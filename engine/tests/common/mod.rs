@@ -97,7 +97,7 @@ impl Target for Local {
         encode::command(&mut body, args.iter().copied());
         let (shard, mut reply) = (&mut self.shard, Vec::new());
         match shard.engine.read(shard.time_ms, self.db, false, ReadOp::Command, &body, &mut reply) {
-            ReadOutcome::Done | ReadOutcome::Dirty => parse(&reply),
+            ReadOutcome::Done | ReadOutcome::Dirty | ReadOutcome::Premature => parse(&reply),
             // Each write takes a millisecond.
             ReadOutcome::Expired | ReadOutcome::NotReadOnly => {
                 shard.time_ms += 1;

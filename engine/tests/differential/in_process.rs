@@ -264,6 +264,10 @@ impl InProcess {
             self.note_events(effects);
             match outcome {
                 ReadOutcome::Done | ReadOutcome::Dirty => return Some(reply),
+                ReadOutcome::Premature => {
+                    self.own_record(RecordOp::Tick, Slot::default(), 0, &[]);
+                    return Some(reply);
+                }
                 ReadOutcome::NotReadOnly => return None,
                 ReadOutcome::Expired => self.own_record(RecordOp::Tick, Slot::default(), 0, &[]),
             }

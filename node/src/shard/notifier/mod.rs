@@ -28,7 +28,7 @@ use holdfast_proto::resp::encode;
 use smallvec::SmallVec;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tracking::{Tracked, keys_read};
+use tracking::{Tracked, keys_read, tracked_frame};
 
 /// Publishers wait so long for links that together write less than [`PROGRESS_BYTES`].
 const PILED_UP_MAX: Duration = Duration::from_secs(2);
@@ -107,6 +107,18 @@ fn send_to(
         clients += u64::from(count);
     }
     Some(clients)
+}
+
+/// What becomes of the keys that a read-only script has read.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum ReadKeys {
+    Ignore,
+    /// They are tracked for its worker. `newest`: the last uncommitted entry.
+    Remember {
+        newest: Option<Ticket>,
+    },
+    /// Its answer is late, so they may have changed already.
+    Invalidate,
 }
 
 pub(super) struct Notifier {
@@ -320,35 +332,39 @@ impl Notifier {
         out
     }
 
-    /// Tells what a read noticed whose answer begins at `start` of the worker's output. `newest`: the last uncommitted entry.
+    /// Tells what a read noticed whose answer begins at `start` of the worker's output.
     pub(super) fn deliver_read_effects(
         &mut self,
         engine: &mut Engine,
         replies: &mut Replies,
-        newest: Option<Ticket>,
+        effects: &[Effect],
+        tracking: ReadKeys,
         (worker, tag): (WorkerId, u64),
         start: usize,
     ) {
-        let mut effects = Vec::new();
-        engine.take_read_effects(&mut effects);
-        let mut told = self.told_of_script(worker, tag, &effects);
-        let is_tracked = effects.contains(&Effect::Tracked);
-        if is_tracked {
-            told.append(&mut self.remember_reads(replies, keys_read(&effects), (worker, tag)));
+        let mut told = self.told_of_script(worker, tag, effects);
+        let keys = if tracking == ReadKeys::Ignore { None } else { keys_read(effects) };
+        if let Some(keys) = &keys {
+            told.append(&mut tracked_frame(replies, keys, (worker, tag)));
         }
         if !told.is_empty()
             && let Some(out) = replies.output(worker)
         {
             out.splice(start..start, told);
         }
-        if effects.contains(&Effect::AllChanged) {
+        match (keys, tracking) {
             // It has read more keys than are named.
-            self.invalidate(replies, worker, 0, &[]);
+            (Some(_), _) if effects.contains(&Effect::AllChanged) => {
+                self.invalidate(replies, worker, 0, &[])
+            }
+            (Some(keys), ReadKeys::Remember { newest }) => {
+                keys.iter().for_each(|key| self.tracked.add(key, worker));
+                self.forget_surplus(engine, replies, newest);
+            }
+            (Some(keys), _) if !keys.is_empty() => self.invalidate(replies, worker, 0, &keys),
+            _ => {}
         }
-        if is_tracked {
-            self.forget_surplus(engine, replies, newest);
-        }
-        self.deliver(engine, replies, &effects, || Source::Nowhere);
+        self.deliver(engine, replies, effects, || Source::Nowhere);
     }
 
     fn deliver(

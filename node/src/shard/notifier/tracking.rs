@@ -72,7 +72,7 @@ impl Tracked {
         *self = Self::default();
     }
 
-    fn add(&mut self, key: &[u8], worker: WorkerId) {
+    pub(super) fn add(&mut self, key: &[u8], worker: WorkerId) {
         let readers = self.keys.touch(key.into());
         if !readers.contains(&worker) {
             self.bytes -= if readers.is_empty() { 0 } else { bytes_of(key, readers) };
@@ -119,13 +119,27 @@ impl Tracked {
     }
 }
 
-/// What a tracked script has read.
-pub(super) fn keys_read(effects: &[Effect]) -> BTreeSet<&[u8]> {
+/// What a script has read, each key once; `None` if it was not to name them.
+pub(super) fn keys_read(effects: &[Effect]) -> Option<Vec<&[u8]>> {
     let keys = effects.iter().filter_map(|effect| match effect {
         Effect::Read { key } => Some(&key[..]),
         _ => None,
     });
-    keys.collect()
+    effects.contains(&Effect::Tracked).then(|| Vec::from_iter(BTreeSet::from_iter(keys)))
+}
+
+/// Names keys to a worker, ahead of the answer to its request. Empty for a worker that does not know that frame, and goes
+/// by the keys that a script declares.
+pub(super) fn tracked_frame(
+    replies: &mut Replies,
+    keys: &[&[u8]],
+    (worker, tag): (WorkerId, u64),
+) -> Vec<u8> {
+    let mut frame = Vec::new();
+    if replies.wants_tracked_keys(worker) {
+        push_tracked(&mut frame, tag, keys);
+    }
+    frame
 }
 
 impl super::Notifier {
@@ -170,39 +184,24 @@ impl super::Notifier {
             }
         }
         let request = (record.worker, record.tag);
-        self.announce_reads(replies, outdated, request);
+        self.remember_reads(replies, outdated, request);
         self.deliver_invalidations(replies, effects, request);
-        self.announce_reads(replies, current, request);
+        self.remember_reads(replies, current, request);
         self.forget_surplus(engine, replies, replies.holding());
     }
 
-    fn announce_reads(
-        &mut self,
-        replies: &mut Replies,
-        keys: BTreeSet<&[u8]>,
-        request: (WorkerId, u64),
-    ) {
-        let frame = self.remember_reads(replies, keys, request);
-        if let Some(out) = replies.output(request.0) {
-            out.extend_from_slice(&frame);
-            replies.count_unasked(request.0, frame.len());
-        }
-    }
-
-    /// Returns the frame that names the keys to the worker, to be sent ahead of the answer. It is empty for a worker that
-    /// does not know that frame, and goes by the keys that a script declares.
-    pub(super) fn remember_reads(
+    fn remember_reads(
         &mut self,
         replies: &mut Replies,
         keys: BTreeSet<&[u8]>,
         (worker, tag): (WorkerId, u64),
-    ) -> Vec<u8> {
-        let (keys, mut frame) = (Vec::from_iter(keys), Vec::new());
+    ) {
+        let keys = Vec::from_iter(keys);
         keys.iter().for_each(|key| self.tracked.add(key, worker));
-        if replies.wants_tracked_keys(worker) {
-            push_tracked(&mut frame, tag, &keys);
-        }
-        frame
+        let frame = tracked_frame(replies, &keys, (worker, tag));
+        let Some(out) = replies.output(worker) else { return };
+        out.extend_from_slice(&frame);
+        replies.count_unasked(worker, frame.len());
     }
 
     /// After keys were added. `newest`: the last uncommitted entry.

@@ -6,12 +6,13 @@
 //! in it. So a parked read is never confirmed a second time.
 
 use crate::shard::Executor;
+use crate::shard::notifier::ReadKeys;
 use crate::shared::messages::{ReadBatch, ReadItem, ToConsensus};
 use crate::shared::records::InternalRecord;
 use bytes::Bytes;
-use holdfast_engine::{Coming, Engine, Gate, Lookahead, ReadOutcome, reads_by_script};
+use holdfast_engine::{Coming, Effect, Engine, Gate, Lookahead, ReadOutcome, reads_by_script};
 use holdfast_link::{Ticket, abandon_answer, begin_answer, finish_answer};
-use holdfast_memory::transient;
+use holdfast_memory::{growth_bytes_max, transient};
 use holdfast_platform::{clock, faults};
 use holdfast_proto::frame::push::{SlowClient, push_slow};
 use holdfast_proto::frame::{AnswerStatus, ReadHeader, ReadOp, flags};
@@ -75,6 +76,15 @@ struct Parked {
     header: ReadHeader,
     body: Bytes,
     since: Instant,
+    premature: Option<Box<Premature>>,
+}
+
+/// What a script has left that met a key as it expired ([`ReadOutcome::Premature`]). It waits for [`Condition::Time`].
+struct Premature {
+    reply: Vec<u8>,
+    effects: Vec<Effect>,
+    /// For the slow log.
+    took: Duration,
 }
 
 #[derive(Clone, Copy)]
@@ -125,6 +135,14 @@ impl Reads {
         let validates = || trailer_of(read, body).is_some_and(|it| it.step == Step::Validate);
         let is_first = read.flags & flags::FIRST != 0;
         self.timed.contains(&worker) && !self.time_stands && !is_first && !validates()
+    }
+
+    /// If not, its script runs again.
+    fn has_room_for(&self, new: &Premature) -> bool {
+        let kept = self.waiting.iter().filter_map(|(_, read)| read.premature.as_deref());
+        let bytes: usize =
+            kept.chain([new]).map(|it| it.reply.len() + size_of_val(&it.effects[..])).sum();
+        bytes as u64 <= growth_bytes_max() / 8
     }
 
     fn holds_message(&self) -> bool {
@@ -188,10 +206,19 @@ impl Executor {
                 self.replies.answer(batch.worker, item.header.tag, AnswerStatus::Busy, &[]);
                 continue;
             }
-            if let Served::Later(condition) = self.serve(batch.worker, &item.header, body, now_ms) {
+            let mut premature = None;
+            if let Served::Later(condition) =
+                self.serve(batch.worker, &item.header, body, now_ms, &mut premature)
+            {
+                premature.iter_mut().for_each(|it| it.took = clock::since(clock));
                 let body = batch.frames.slice_ref(body);
-                let parked =
-                    Parked { worker: batch.worker, header: item.header, body, since: clock };
+                let parked = Parked {
+                    worker: batch.worker,
+                    header: item.header,
+                    body,
+                    since: clock,
+                    premature,
+                };
                 self.park(condition, parked);
                 continue;
             }
@@ -233,6 +260,7 @@ impl Executor {
             header: item.header,
             body: batch.frames.slice(item.body.start as usize..item.body.end as usize),
             since,
+            premature: None,
         };
         self.reads.next_token += 1;
         let token = self.reads.next_token;
@@ -271,7 +299,7 @@ impl Executor {
         self.refuse_parked_if_deposed();
         let wall_ms = self.shared.time.now_ms().max(self.engine.time_ms());
         let yield_at = clock::instant() + LONG_READ;
-        for (condition, parked) in std::mem::take(&mut self.reads.waiting) {
+        for (condition, mut parked) in std::mem::take(&mut self.reads.waiting) {
             let now_ms = match condition {
                 Condition::Applied(index) if index > self.applied => None,
                 // As of the applied time nothing can be due and not expired: no second wait.
@@ -279,19 +307,29 @@ impl Executor {
                 Condition::Time(at) if at <= wall_ms => None,
                 Condition::Behind(at) if at <= wall_ms => Some(at.max(self.engine.time_ms())),
                 // The others, and those that wait for a time from which the clock was set back.
-                _ => Some(wall_ms),
+                _ => {
+                    parked.premature = None;
+                    Some(wall_ms)
+                }
             };
             let Some(now_ms) = now_ms else {
                 self.park(condition, parked);
                 continue;
             };
-            let begun = clock::instant();
-            if let Served::Later(condition) =
-                self.serve(parked.worker, &parked.header, &parked.body, now_ms)
-            {
+            let (begun, took) =
+                (clock::instant(), parked.premature.as_ref().map_or_default(|it| it.took));
+            if let Served::Later(condition) = self.serve(
+                parked.worker,
+                &parked.header,
+                &parked.body,
+                now_ms,
+                &mut parked.premature,
+            ) {
+                parked.premature.iter_mut().for_each(|it| it.took = clock::since(begun));
                 self.park(condition, parked);
             } else if parked.header.op != ReadOp::NameSlow {
                 let request = (parked.worker, parked.header.tag);
+                let begun = begun.checked_sub(took).unwrap_or(begun);
                 if self.statistics.slowlog.observe(begun, &parked.body, request) > yield_at {
                     self.reads.crowd(parked.worker);
                 }
@@ -347,9 +385,16 @@ impl Executor {
         crowded
     }
 
-    /// Answers one read, unless it must wait.
+    /// Answers one read, unless it must wait. `premature` is kept with it meanwhile.
     #[inline]
-    fn serve(&mut self, worker: WorkerId, read: &ReadHeader, body: &[u8], now_ms: u64) -> Served {
+    fn serve(
+        &mut self,
+        worker: WorkerId,
+        read: &ReadHeader,
+        body: &[u8],
+        now_ms: u64,
+        premature: &mut Option<Box<Premature>>,
+    ) -> Served {
         if self.engine.is_stale() {
             self.replies.busy(worker, read.tag);
             return Served::Yes;
@@ -357,7 +402,7 @@ impl Executor {
         let is_provisional = trailer_of(read, body).is_some_and(|it| it.step.is_provisional());
         let ticket = self.commit_awaited_by(worker, read).filter(|_| !is_provisional);
         self.replies.hold(ticket);
-        let served = self.answer_read(worker, read, body, now_ms);
+        let served = self.answer_read(worker, read, body, now_ms, premature);
         if let (Served::Yes, Some(ticket), false) =
             (&served, self.replies.holding(), is_provisional)
         {
@@ -417,16 +462,23 @@ impl Executor {
         read: &ReadHeader,
         body: &[u8],
         now_ms: u64,
+        premature: &mut Option<Box<Premature>>,
     ) -> Served {
         self.shared.marker.step();
+        let kept = premature.take();
         match self.gate(read, body) {
-            Gate::Open => {}
-            Gate::Locked => return Served::Later(Condition::Unlocked),
+            // A premature reply is older than the lock.
+            Gate::Locked if kept.is_none() => return Served::Later(Condition::Unlocked),
+            Gate::Open | Gate::Locked => {}
             Gate::Later => return Served::Later(Condition::Settled),
             Gate::Closed => {
                 self.replies.answer(worker, read.tag, AnswerStatus::Moving, &[]);
                 return Served::Yes;
             }
+        }
+        if let Some(kept) = kept {
+            self.answer_late(worker, read.tag, &kept);
+            return Served::Yes;
         }
         let waits = read.depends_on_seq > 0;
         if waits && !is_written(&self.engine, worker, read) {
@@ -480,20 +532,35 @@ impl Executor {
         faults::strike(body, || true);
         self.engine.heed_flags(read.flags);
         let is_tracked = read.flags & flags::TRACK != 0;
-        let is_tracked_script = is_tracked && reads_by_script(body);
-        if is_tracked_script {
+        // Broadcasting clients need the keys of a script whose answer is late.
+        let names_keys =
+            (is_tracked || self.node.links.subscribers.any_prefix()) && reads_by_script(body);
+        if names_keys {
             self.engine.track_next_read();
         }
         let begun = self.statistics.slots.is_on().then(|| (clock::instant(), out.len()));
         let outcome =
             transient::count(|| self.engine.read(now_ms, read.db, resp3, read.op, body, out));
-        if let (Some((begun, replied)), ReadOutcome::Done | ReadOutcome::Dirty) = (begun, outcome) {
+        if let (
+            Some((begun, replied)),
+            ReadOutcome::Done | ReadOutcome::Dirty | ReadOutcome::Premature,
+        ) = (begun, outcome)
+        {
             self.statistics.slots.command(read.slot, body.len(), || clock::since(begun));
             self.statistics.slots.reply(read.slot, out.len() - replied);
         }
         match outcome {
             ReadOutcome::Expired => {
                 abandon_answer(out, start);
+                return Served::Later(Condition::Time(now_ms));
+            }
+            ReadOutcome::Premature => {
+                let (reply, mut effects) = (out[payload_at..].to_vec(), Vec::new());
+                abandon_answer(out, start);
+                self.engine.take_read_effects(&mut effects);
+                let new = Premature { reply, effects, took: Duration::ZERO };
+                *premature = self.reads.has_room_for(&new).then(|| Box::new(new));
+                self.notifier.deliver_nested_calls(&mut self.engine, &mut self.replies, worker);
                 return Served::Later(Condition::Time(now_ms));
             }
             ReadOutcome::NotReadOnly => {
@@ -521,16 +588,24 @@ impl Executor {
                 }
                 // First: whatever tells workers something may hand the output on, and `start` with it.
                 if self.engine.has_read_effects() {
+                    let mut effects = Vec::new();
+                    self.engine.take_read_effects(&mut effects);
+                    let tracking = match is_tracked && names_keys {
+                        true => ReadKeys::Remember { newest: self.pipeline.newest() },
+                        false => ReadKeys::Ignore,
+                    };
+                    let (engine, replies) = (&mut self.engine, &mut self.replies);
                     self.notifier.deliver_read_effects(
-                        &mut self.engine,
-                        &mut self.replies,
-                        self.pipeline.newest(),
+                        engine,
+                        replies,
+                        &effects,
+                        tracking,
                         (worker, read.tag),
                         start,
                     );
                 }
                 self.notifier.deliver_nested_calls(&mut self.engine, &mut self.replies, worker);
-                if is_tracked && !is_tracked_script {
+                if is_tracked && !names_keys {
                     self.notifier.remember_reader(
                         &mut self.engine,
                         &mut self.replies,
@@ -543,6 +618,24 @@ impl Executor {
         }
 
         Served::Yes
+    }
+
+    /// An entry has reached the time of a premature reply, which goes behind that entry's commit.
+    fn answer_late(&mut self, worker: WorkerId, tag: u64, premature: &Premature) {
+        self.replies.hold(self.pipeline.newest());
+        let Some(out) = self.replies.output(worker) else { return };
+        let start = begin_answer(out, tag);
+        out.extend_from_slice(&premature.reply);
+        finish_answer(out, start, AnswerStatus::Reply);
+        let (engine, replies, effects) = (&mut self.engine, &mut self.replies, &premature.effects);
+        self.notifier.deliver_read_effects(
+            engine,
+            replies,
+            effects,
+            ReadKeys::Invalidate,
+            (worker, tag),
+            start,
+        );
     }
 
     /// Tells workers which of their requests the slow log has, behind the answers to them.
