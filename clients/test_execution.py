@@ -176,6 +176,22 @@ class LongScripts(Servers):
 
         self.assertTrue(self.same(program)[0].startswith("BUSY"))
 
+    def test_function_stats_shows_the_function_that_keeps_a_shard_busy(self):
+        code = "#!lua name=spin\nredis.register_function('spin', function() while true do end end)"
+
+        def program(server):
+            with server.connect() as runner, server.connect(resp3=True) as c:
+                c("FUNCTION", "FLUSH"), c("FUNCTION", "LOAD", code)
+                # The slot of this key is not on the first shard.
+                runner.send("FCALL", "spin", 1, "foo", "argument")
+                stats = until(lambda: (reply := c("FUNCTION", "STATS"))["running_script"] and reply, seconds=20)
+                self.assertGreaterEqual(stats["running_script"].pop("duration_ms"), 5000)
+                seen = [stats, c("FUNCTION", "KILL"), runner.read()[:25], c("FUNCTION", "STATS")]
+                c("FUNCTION", "FLUSH")
+                return seen
+
+        self.assertEqual(self.same(program)[0]["running_script"]["command"], ["FCALL", "spin", "1", "foo", "argument"])
+
     def test_a_script_that_is_killed_after_it_has_written_leaves_nothing(self):
         server = Holdfast()
         with server.connect() as runner, server.connect() as c:

@@ -1,8 +1,12 @@
 //! The script that an engine runs now, as other threads see it: the one thing that reaches into a running engine from
 //! outside. Only primaries run scripts, so any can be stopped.
 
+use super::library::Libraries;
 use super::lua::INTERRUPT;
+use super::stats::FunctionStats;
 use std::sync::atomic::{AtomicU8, AtomicU32, Ordering};
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
 
 const IDLE: u8 = 0;
 const SCRIPT: u8 = 1;
@@ -19,6 +23,8 @@ pub struct BusyScript {
     progress: AtomicU32,
     /// A [`Reason`].
     reason: AtomicU8,
+    /// As of the last call of a function.
+    stats: Mutex<FunctionStats>,
 }
 
 /// Why a script was killed.
@@ -76,6 +82,19 @@ impl BusyScript {
     /// Whether what runs is a function.
     pub fn is_function(&self) -> bool {
         self.state.load(Ordering::Relaxed) == FUNCTION
+    }
+
+    /// The reply to `FUNCTION STATS`, if a function runs. It has done so `for_so_long`.
+    pub fn function_stats(&self, for_so_long: Duration, resp3: bool) -> Option<Vec<u8>> {
+        let (stats, mut out) =
+            (self.stats.lock().unwrap_or_else(PoisonError::into_inner), Vec::new());
+        stats.encode(Some(for_so_long), resp3, &mut out);
+        self.is_function().then_some(out)
+    }
+
+    /// Before a function is run with these arguments of `FCALL`.
+    pub(super) fn note_call(&self, libraries: &Libraries, args: &[&[u8]]) {
+        self.stats.lock().unwrap_or_else(PoisonError::into_inner).update(libraries, args);
     }
 
     /// Whether what runs has been told to end.

@@ -4,6 +4,7 @@ use super::cache::{EVALUATED_BYTES_MAX, Sha};
 use super::execute;
 use super::library::{self, Function, Libraries};
 use super::shebang::{self, Flags};
+use super::stats::FunctionStats;
 use super::vm::{Code, Invocation};
 use crate::checkpoint::sections::write_functions;
 use crate::commands::error::CommandError;
@@ -123,6 +124,8 @@ fn fcall(ctx: &mut Ctx<'_>, args: &[&[u8]], read_only: bool) -> CommandResult {
             "ERR Can not execute a script with write flag using *_ro command.",
         ));
     }
+    let scripting = &ctx.keys.space().scripting;
+    scripting.busy.iter().for_each(|busy| busy.note_call(&scripting.libraries, args));
     // Behind the first line, whose break stays so that lines keep their numbers.
     let source = &code[memchr::memchr(b'\n', &code).unwrap_or(code.len())..];
     let code = Code::Function { sha: &sha, source, name: args[1] };
@@ -281,19 +284,10 @@ fn list_functions(ctx: &mut Ctx<'_>, mut options: &[&[u8]]) -> CommandResult {
 }
 
 fn function_stats(ctx: &mut Ctx<'_>) {
-    let libraries = &ctx.keys.space().scripting.libraries;
-    let (count, functions) = (libraries.len(), libraries.function_count());
-    ctx.reply.map(2);
-    ctx.reply.bulk(b"running_script");
-    ctx.reply.null();
-    ctx.reply.bulk(b"engines");
-    ctx.reply.map(1);
-    ctx.reply.bulk(b"LUA");
-    ctx.reply.map(2);
-    ctx.reply.bulk(b"libraries_count");
-    ctx.reply.count(count);
-    ctx.reply.bulk(b"functions_count");
-    ctx.reply.count(functions);
+    let (mut stats, mut reply) = (FunctionStats::default(), Vec::new());
+    stats.update(&ctx.keys.space().scripting.libraries, &[]);
+    stats.encode(None, ctx.reply.is_resp3(), &mut reply);
+    ctx.reply.raw(&reply);
 }
 
 /// FUNCTION RESTORE: all libraries of the payload or none.

@@ -24,6 +24,7 @@ mod number;
 mod run;
 mod server_commands;
 mod shebang;
+mod stats;
 mod vm;
 
 pub use busy::{BusyScript, Kill};

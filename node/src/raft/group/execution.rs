@@ -11,11 +11,13 @@ use crate::shared::messages::{HostEvent, OrderAsker, RepairMessage, Requests, To
 use crate::shared::records::{InternalRecord, Reservations, answer_chunk, without_commands};
 use bytes::Bytes;
 use holdfast_consensus::ProposeError;
+use holdfast_engine::BusyScript;
 use holdfast_link::Ticket;
 use holdfast_platform::faults::{self, Point};
 use holdfast_platform::sync::lock;
 use holdfast_proto::frame::{
-    AnswerStatus, BATCH_HEADER_LEN, BUSY_FUNCTION, BUSY_SCRIPT, BatchHeader,
+    AnswerStatus, BATCH_HEADER_LEN, BUSY_FUNCTION, BUSY_SCRIPT, BatchHeader, ReadHeader, ReadOp,
+    flags,
 };
 use holdfast_proto::ids::{LogIndex, RaftId, Term};
 use holdfast_proto::v1;
@@ -64,6 +66,18 @@ impl Executing {
         self.last = LogIndex(0);
         self.batch.take().map(|batch| batch.requests)
     }
+}
+
+/// The reply to a read that is `FUNCTION STATS`, if a function has kept the executor `busy_for` so long.
+fn function_stats(
+    script: &BusyScript,
+    read: &ReadHeader,
+    body: &[u8],
+    busy_for: Duration,
+) -> Option<Vec<u8>> {
+    let is_it = read.op == ReadOp::Command
+        && body.eq_ignore_ascii_case(b"*2\r\n$8\r\nFUNCTION\r\n$5\r\nSTATS\r\n");
+    is_it.then(|| script.function_stats(busy_for, read.flags & flags::RESP3 != 0))?
 }
 
 impl Group {
@@ -239,11 +253,12 @@ impl Group {
 
     /// Answers all that waits behind a script which has run for long, as Redis does.
     pub(super) fn answer_if_busy(&mut self, now: Duration, shell: &mut Shell) {
-        if !self.serves || self.executing.script.is_none_or(|(_, since)| now < since + BUSY_AFTER) {
+        let Some((run, since)) = self.executing.script else { return };
+        if !self.serves || now < since + BUSY_AFTER {
             return;
         }
         let shared = &self.shared;
-        if shared.execution.script.run() != self.executing.script.map(|(run, _)| run) {
+        if shared.execution.script.run() != Some(run) {
             return;
         }
         let error = if shared.execution.script.is_function() { BUSY_FUNCTION } else { BUSY_SCRIPT }
@@ -251,13 +266,20 @@ impl Group {
         for chunk in self.pending.take_clients() {
             answer_chunk(&mut shell.replies, chunk.records(), AnswerStatus::Busy, error);
         }
+        // Only the executor has their commands, which may be FUNCTION STATS. Without an error they are sent again.
         for (worker, tag) in lock(&shared.execution.parked_reads).drain(..) {
-            shell.replies.answer(worker, tag, AnswerStatus::Busy, error);
+            shell.replies.answer(worker, tag, AnswerStatus::Busy, &[]);
         }
         for input in self.handle.executor.extract(|input| matches!(input, ToExecutor::Reads(_))) {
             let ToExecutor::Reads(batch) = input else { continue };
             for read in &batch.items {
-                shell.replies.answer(batch.worker, read.header.tag, AnswerStatus::Busy, error);
+                let body = &batch.frames[read.body.start as usize..read.body.end as usize];
+                let stats =
+                    function_stats(&shared.execution.script, &read.header, body, now - since);
+                let (status, reply) = stats
+                    .as_ref()
+                    .map_or((AnswerStatus::Busy, error), |it| (AnswerStatus::Reply, it));
+                shell.replies.answer(batch.worker, read.header.tag, status, reply);
             }
         }
     }

@@ -48,7 +48,7 @@ pub(crate) enum Spread {
     Same,
     /// SCRIPT EXISTS: 1 where any shard says so.
     AnyOf,
-    /// SCRIPT KILL, FUNCTION KILL: what the shard with a busy script says.
+    /// SCRIPT KILL, FUNCTION KILL, FUNCTION STATS: what the shard with a busy script says.
     Kill,
     Scan,
     RandomKey,
@@ -539,9 +539,20 @@ impl WorkerCore {
             Merge::Same => scatter.parts[0].clone(),
             Merge::AnyOf => merge_any(&scatter.parts),
             Merge::Kill => {
-                let killed = scatter.parts.iter().find(|part| part.first() == Some(&b'+'));
-                let busy = scatter.parts.iter().find(|part| !part.starts_with(b"-NOTBUSY"));
-                killed.or(busy).unwrap_or(&scatter.parts[0]).clone()
+                let shows_function = |part: &[u8]| {
+                    let running =
+                        part.get(4..).and_then(|it| it.strip_prefix(b"$14\r\nrunning_script\r\n"));
+                    matches!(running, Some([b'*' | b'%', ..]))
+                };
+                let found = scatter
+                    .parts
+                    .iter()
+                    .find(|part| part.starts_with(b"+") || shows_function(part));
+                let failed = scatter
+                    .parts
+                    .iter()
+                    .find(|part| part.starts_with(b"-") && !part.starts_with(b"-NOTBUSY"));
+                found.or(failed).unwrap_or(&scatter.parts[0]).clone()
             }
             Merge::Join => merge_join(&scatter.parts),
             Merge::OneOf => {

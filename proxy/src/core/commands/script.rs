@@ -364,6 +364,8 @@ impl WorkerCore {
             {
                 self.scripts.clear();
             }
+            // In a transaction no function runs, and any one shard can answer.
+            "function|stats" => return self.route_spread(index, resolved, Spread::Kill, request),
             _ => {}
         }
         match spread_of_cache(resolved.spec) {
