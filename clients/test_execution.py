@@ -30,6 +30,28 @@ class LikeRedis(Servers):
 
         self.assertEqual(self.same(program)[0], [[1], 1, 1])
 
+    def test_scripts_can_ask_about_their_server(self):
+        scripts = [
+            "return redis.call('info', 'replication'):match('role:%a+')",
+            "for _, entry in ipairs(redis.call('slowlog', 'get', -1)) do"
+            " if entry[4][1] == 'STRLEN' then return {#entry, entry[4]} end end",
+            "return {redis.call('slowlog', 'len') > 0, #redis.call('slowlog', 'get', 1)}",
+            "return {redis.pcall('slowlog', 'get', -2).err, redis.pcall('slowlog', 'get', 1, 2).err}",
+            "return {redis.call('slowlog', 'reset'), redis.call('slowlog', 'len'), redis.call('slowlog', 'get')}",
+            "redis.setresp(3) local stats = redis.call('memory', 'stats').map"
+            " return {stats['keys.count'], stats['total.allocated'] > 0}",
+            "return type(redis.call('memory', 'malloc-stats')) .. type(redis.call('memory', 'doctor'))",
+        ]
+
+        def program(server):
+            with server.connect() as c:
+                c("CONFIG SET slowlog-log-slower-than 0"), c("SET k v"), c("STRLEN k")
+                c("CONFIG SET slowlog-log-slower-than 10000")
+                return [c("EVAL", script, 1, "k") for script in scripts]
+
+        seen = self.same(program)
+        self.assertEqual([seen[1], seen[4], seen[5]], [[6, ["STRLEN", "k"]], ["OK", 0, []], [1, 1]])
+
     def test_libraries_and_interpreters_keep_their_state(self):
         code = "#!lua name=count\nlocal n = 0 redis.register_function('count', function() n = n + 1 return n end)"
 

@@ -10,6 +10,9 @@ pub trait Server: Send + Sync {
     /// Appends the reply to `PUBSUB`; `args` begins with the subcommand.
     fn pubsub(&self, args: &[&[u8]], out: &mut Vec<u8>);
 
+    /// Appends the reply to `SLOWLOG` for this replica; `args` begins with the subcommand.
+    fn slowlog(&self, args: &[&[u8]], out: &mut Vec<u8>);
+
     /// The setting `compatibility`. Each script asks for it.
     fn edition(&self) -> Edition;
 

@@ -52,6 +52,10 @@ fn answer_keyless(
             let text = format!("Redis ver. {}\n", server?.edition().redis_version());
             encode::verbatim(out, b"txt", text.as_bytes(), resp3);
         }
+        ("memory|stats", _) => memory_stats(space, resp3, out),
+        ("memory|doctor", _) => encode::verbatim(out, b"txt", command::MEMORY_DOCTOR, resp3),
+        ("memory|malloc-stats", _) => encode::bulk(out, command::MALLOC_STATS),
+        ("slowlog|get" | "slowlog|len" | "slowlog|reset", _) => server?.slowlog(&args[1..], out),
         ("memory|purge" | "readonly" | "readwrite", _) => encode::ok(out),
         ("cluster|keyslot", [_, _, key]) => encode::integer(out, Slot::of_key(key).index() as i64),
         (name, _) if name.starts_with("pubsub|") => server?.pubsub(&args[1..], out),
@@ -64,6 +68,23 @@ fn answer_keyless(
         _ => return None,
     }
     Some(())
+}
+
+fn memory_stats(space: &Keyspace, resp3: bool, out: &mut Vec<u8>) {
+    let (scripting, used) = (&space.scripting, space.memory() + space.scripting.memory());
+    let keys: usize = space.dbs.iter().map(|db| db.key_count() as usize).sum();
+    let fields = [
+        ("total.allocated", used),
+        ("lua.caches", scripting.cache.memory()),
+        ("functions.caches", scripting.libraries.memory()),
+        ("keys.count", keys),
+        ("keys.bytes-per-key", used.checked_div(keys).unwrap_or(0)),
+    ];
+    encode::map(out, fields.len(), resp3);
+    for (name, value) in fields {
+        encode::bulk(out, name.as_bytes());
+        encode::integer(out, value as i64);
+    }
 }
 
 fn info(

@@ -144,6 +144,9 @@ fn publish_counts_its_receivers_in_transactions_and_scripts() {
         fn pubsub(&self, args: &[&[u8]], out: &mut Vec<u8>) {
             holdfast_proto::resp::encode::bulk(out, args[0]);
         }
+        fn slowlog(&self, _: &[&[u8]], out: &mut Vec<u8>) {
+            holdfast_proto::resp::encode::integer(out, 0);
+        }
         fn edition(&self) -> holdfast_proto::command::Edition {
             Default::default()
         }

@@ -21,6 +21,10 @@ impl Server for Node {
         holdfast_proto::resp::encode::integer(out, 0);
     }
 
+    fn slowlog(&self, _: &[&[u8]], out: &mut Vec<u8>) {
+        holdfast_proto::resp::encode::integer(out, 0);
+    }
+
     fn edition(&self) -> Edition {
         self.edition
     }

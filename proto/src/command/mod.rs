@@ -14,7 +14,7 @@ mod table;
 
 pub use edition::{Edition, Editions};
 pub use keys::{KeyError, KeyPosition, KeyPositions, SortBy, keys, sort_options};
-pub use reply::reply;
+pub use reply::{MALLOC_STATS, MEMORY_DOCTOR, reply};
 pub use spec::{
     AclCategories, Begin, CommandFlags, CommandSpec, Find, Group, KeyFlags, KeySpec, Plan, cat,
     flag, key,

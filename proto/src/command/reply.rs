@@ -148,6 +148,12 @@ fn get_keys(request: &[&[u8]], with_flags: bool, resp3: bool, out: &mut Vec<u8>)
     }
 }
 
+/// The reply to `MEMORY DOCTOR`.
+pub const MEMORY_DOCTOR: &[u8] =
+    b"Holdfast makes no memory report here. See INFO memory, and `holdfast doctor` for all nodes.\n";
+/// The reply to `MEMORY MALLOC-STATS`.
+pub const MALLOC_STATS: &[u8] = b"Stats not supported for the current allocator";
+
 const HELP: &[&str] = &[
     "COMMAND <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
     "(no subcommand)",

@@ -18,6 +18,7 @@ use crate::shared::messages::{ProgressQuestion, ToConsensus};
 use crate::shared::replica::Follower;
 use holdfast_link::{begin_answer, finish_answer};
 use holdfast_memory::growth_bytes_max;
+use holdfast_platform::sync::lock;
 use holdfast_platform::usage::Usage;
 
 use holdfast_proto::frame::push::Topic;
@@ -36,9 +37,8 @@ pub(crate) enum NodeCommand {
     Progress {
         wants_sync: bool,
     },
-    SlowlogGet(usize),
-    SlowlogLen,
-    SlowlogReset,
+    /// SLOWLOG with its arguments.
+    Slowlog(Vec<Vec<u8>>),
     MemoryStats,
     /// PUBSUB with its arguments.
     Pubsub(Vec<Vec<u8>>),
@@ -51,9 +51,6 @@ pub(crate) enum NodeCommand {
     /// One that is refused, and why.
     Wrong(&'static str),
 }
-
-/// SLOWLOG GET without a count.
-const SLOWLOG_GET_DEFAULT: usize = 10;
 
 impl NodeCommand {
     /// Neither the work nor the reply depends on what clients have made, so it may go ahead of reads that wait for their turn.
@@ -106,20 +103,7 @@ impl NodeCommand {
                 _ => None,
             };
         }
-        if !is(0, "slowlog") {
-            return None;
-        }
-        Some(match args.len() {
-            2 if is(1, "len") => Self::SlowlogLen,
-            2 if is(1, "reset") => Self::SlowlogReset,
-            2 if is(1, "get") => Self::SlowlogGet(SLOWLOG_GET_DEFAULT),
-            3 if is(1, "get") => match std::str::from_utf8(args[2]).map(str::parse::<i64>) {
-                Ok(Ok(-1)) => Self::SlowlogGet(usize::MAX),
-                Ok(Ok(count)) if count >= 0 => Self::SlowlogGet(count as usize),
-                _ => Self::Wrong("ERR count should be greater than or equal to -1"),
-            },
-            _ => Self::Wrong("ERR unknown subcommand or wrong number of arguments for 'slowlog'"),
-        })
+        is(0, "slowlog").then(|| Self::Slowlog(args[1..].iter().map(|arg| arg.to_vec()).collect()))
     }
 }
 
@@ -144,14 +128,9 @@ impl Executor {
                 return self.node.consensus.send(ToConsensus::Progress { shard, question });
             }
             NodeCommand::MemoryStats => self.memory_stats(&mut reply),
-            NodeCommand::SlowlogLen => {
-                encode::integer(&mut reply, self.statistics.slowlog.len() as i64)
+            NodeCommand::Slowlog(args) => {
+                lock(self.statistics.slowlog.entries()).answer(args, &mut reply)
             }
-            NodeCommand::SlowlogReset => {
-                self.statistics.slowlog.reset();
-                encode::ok(&mut reply);
-            }
-            NodeCommand::SlowlogGet(count) => self.slowlog_get(*count, &mut reply),
             NodeCommand::Pubsub(args) => {
                 let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
                 crate::shard::notifier::pubsub(&self.node.links.subscribers, &args, &mut reply);
@@ -279,23 +258,6 @@ impl Executor {
             encode::integer(reply, value);
         }
     }
-
-    fn slowlog_get(&self, count: usize, reply: &mut Vec<u8>) {
-        let entries = self.statistics.slowlog.entries();
-        encode::array(reply, entries.len().min(count));
-        for entry in entries.take(count) {
-            encode::array(reply, 6);
-            encode::integer(reply, entry.id as i64);
-            encode::integer(reply, entry.unix_s as i64);
-            encode::integer(reply, entry.duration.as_micros() as i64);
-            encode::array(reply, entry.args.len());
-            for arg in &entry.args {
-                encode::bulk(reply, arg);
-            }
-            encode::bulk(reply, &entry.client_addr);
-            encode::bulk(reply, &entry.client_name);
-        }
-    }
 }
 
 #[cfg(test)]
@@ -306,7 +268,10 @@ mod tests {
     fn only_node_commands_are_taken() {
         assert_eq!(NodeCommand::parse(b"*1\r\n$4\r\nInfo\r\n"), Some(NodeCommand::Info));
         let get = b"*3\r\n$7\r\nSLOWLOG\r\n$3\r\nget\r\n$2\r\n-1\r\n";
-        assert_eq!(NodeCommand::parse(get), Some(NodeCommand::SlowlogGet(usize::MAX)));
+        assert_eq!(
+            NodeCommand::parse(get),
+            Some(NodeCommand::Slowlog(vec!["get".into(), "-1".into()]))
+        );
         assert_eq!(NodeCommand::parse(b"*2\r\n$4\r\nMGET\r\n$1\r\na\r\n"), None);
         assert_eq!(NodeCommand::parse(b"*2\r\n$3\r\nGET\r\n$4\r\nINFO\r\n"), None);
         let usage = b"*3\r\n$6\r\nMEMORY\r\n$5\r\nUSAGE\r\n$1\r\na\r\n";

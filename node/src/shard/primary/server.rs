@@ -1,20 +1,23 @@
 //! What a primary's scripts and transactions are told about its node.
 
 use crate::shard::Executor;
+use crate::shard::statistics::slowlog::Entries;
 use crate::shared::NodeShared;
 use crate::shared::replica::ShardShared;
 use holdfast_engine::{Server, Status};
 use holdfast_link::Subscribers;
+use holdfast_platform::sync::lock;
 use holdfast_proto::command::Edition;
 use holdfast_proto::glob::Allowance;
 use smallvec::SmallVec;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 struct Node {
     node: Arc<NodeShared>,
     shard: Arc<ShardShared>,
     edition: Edition,
     status: Status,
+    slowlog: Arc<Mutex<Entries>>,
 }
 
 impl Executor {
@@ -28,7 +31,8 @@ impl Executor {
         };
         let (node, shard) = (Arc::clone(&self.node), Arc::clone(&self.shared));
         let edition = self.settings.compatibility;
-        self.engine.serve_in(Some(Arc::new(Node { node, shard, edition, status })));
+        let slowlog = Arc::clone(self.statistics.slowlog.entries());
+        self.engine.serve_in(Some(Arc::new(Node { node, shard, edition, status, slowlog })));
     }
 }
 
@@ -50,6 +54,10 @@ impl Server for Node {
 
     fn pubsub(&self, args: &[&[u8]], out: &mut Vec<u8>) {
         crate::shard::notifier::pubsub(self.subscribers(), args, out);
+    }
+
+    fn slowlog(&self, args: &[&[u8]], out: &mut Vec<u8>) {
+        lock(&self.slowlog).answer(args, out);
     }
 
     fn edition(&self) -> Edition {

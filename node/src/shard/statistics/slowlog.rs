@@ -4,11 +4,15 @@
 //! its client's address and name.
 
 use holdfast_engine::Completion;
+use holdfast_platform::sync::lock;
 use holdfast_proto::frame::AnswerStatus;
 use holdfast_proto::frame::push::SlowClient;
 use holdfast_proto::ids::WorkerId;
 use holdfast_proto::parameters::ClusterSettings;
+use holdfast_proto::resp::encode;
+use holdfast_proto::text;
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 /// What Redis keeps of a command: 32 arguments of 128 bytes.
@@ -16,6 +20,8 @@ const ARGS_MAX: usize = 32;
 const ARG_BYTES_MAX: usize = 128;
 /// Whatever `slowlog-max-len` says: `maxmemory` does not count the log. Some 3,000 of the longest entries, or 70,000 short ones.
 const LOG_BYTES_MAX: usize = 16 << 20;
+/// Entries for `SLOWLOG GET` without a count.
+const GET_DEFAULT: usize = 10;
 /// Commands that wait and are remembered for the log.
 const BLOCKED_MAX: usize = 1024;
 /// Workers are asked for so many clients at once, and for one more each millisecond: where every command is logged
@@ -27,8 +33,8 @@ pub(crate) struct Slowlog {
     /// `None`: off.
     slower_than: Option<Duration>,
     entries_max: usize,
-    entries: VecDeque<SlowEntry>,
-    entries_bytes: usize,
+    /// Shared with the engine, whose scripts may ask.
+    entries: Arc<Mutex<Entries>>,
     /// Of its node, if that is less than [`LOG_BYTES_MAX`].
     pub(in crate::shard) share_bytes: Option<usize>,
     next_id: u64,
@@ -42,14 +48,62 @@ pub(crate) struct Slowlog {
     counted: Option<Instant>,
 }
 
-pub(crate) struct SlowEntry {
-    pub(crate) id: u64,
-    pub(crate) unix_s: u64,
-    pub(crate) duration: Duration,
-    pub(crate) args: Vec<Vec<u8>>,
+#[derive(Default)]
+pub(crate) struct Entries {
+    /// Newest first.
+    list: VecDeque<SlowEntry>,
+    bytes: usize,
+}
+
+struct SlowEntry {
+    id: u64,
+    unix_s: u64,
+    duration: Duration,
+    args: Vec<Vec<u8>>,
     /// Empty until the worker has told them.
-    pub(crate) client_addr: Vec<u8>,
-    pub(crate) client_name: Vec<u8>,
+    client_addr: Vec<u8>,
+    client_name: Vec<u8>,
+}
+
+impl Entries {
+    /// Appends the reply to `SLOWLOG`; `args` begins with the subcommand.
+    pub(crate) fn answer(&mut self, args: &[impl AsRef<[u8]>], out: &mut Vec<u8>) {
+        let Some((name, rest)) = args.split_first() else {
+            return encode::error(out, "ERR syntax error");
+        };
+        let name = name.as_ref();
+        match (&name.to_ascii_lowercase()[..], rest) {
+            (b"len", []) => encode::integer(out, self.list.len() as i64),
+            (b"reset", []) => {
+                *self = Self::default();
+                encode::ok(out);
+            }
+            (b"get", []) => self.encode(GET_DEFAULT, out),
+            (b"get", [count]) => match std::str::from_utf8(count.as_ref()).map(str::parse::<i64>) {
+                Ok(Ok(count @ -1..)) => {
+                    self.encode(usize::try_from(count).unwrap_or(usize::MAX), out)
+                }
+                _ => encode::error(out, "ERR count should be greater than or equal to -1"),
+            },
+            _ => {
+                let text = "ERR unknown subcommand or wrong number of arguments for";
+                encode::error(out, &format!("{text} '{}'. Try SLOWLOG HELP.", text::quoted(name)));
+            }
+        }
+    }
+
+    fn encode(&self, count: usize, out: &mut Vec<u8>) {
+        encode::array(out, self.list.len().min(count));
+        for entry in self.list.iter().take(count) {
+            encode::array(out, 6);
+            encode::integer(out, entry.id as i64);
+            encode::integer(out, entry.unix_s as i64);
+            encode::integer(out, entry.duration.as_micros() as i64);
+            encode::command(out, entry.args.iter().map(Vec::as_slice));
+            encode::bulk(out, &entry.client_addr);
+            encode::bulk(out, &entry.client_name);
+        }
+    }
 }
 
 impl SlowEntry {
@@ -69,10 +123,11 @@ impl Slowlog {
 
     fn drop_oldest(&mut self) {
         let bytes_max = LOG_BYTES_MAX.min(self.share_bytes.unwrap_or(usize::MAX));
-        while (self.entries.len() > self.entries_max || self.entries_bytes > bytes_max)
-            && let Some(oldest) = self.entries.pop_back()
+        let entries = &mut *lock(&self.entries);
+        while (entries.list.len() > self.entries_max || entries.bytes > bytes_max)
+            && let Some(oldest) = entries.list.pop_back()
         {
-            self.entries_bytes -= oldest.memory_bytes();
+            entries.bytes -= oldest.memory_bytes();
         }
     }
 
@@ -147,8 +202,10 @@ impl Slowlog {
         let unix_s = holdfast_platform::clock::wall_ms() / 1000;
         let (client_addr, client_name) = (Vec::new(), Vec::new());
         let entry = SlowEntry { id, unix_s, duration, args, client_addr, client_name };
-        self.entries_bytes += entry.memory_bytes();
-        self.entries.push_front(entry);
+        let mut entries = lock(&self.entries);
+        entries.bytes += entry.memory_bytes();
+        entries.list.push_front(entry);
+        drop(entries);
         self.drop_oldest();
         if self.may_ask(now) {
             self.unnamed.push((worker, tag, id));
@@ -174,21 +231,20 @@ impl Slowlog {
 
     /// A worker tells whose command an entry is.
     pub(crate) fn name(&mut self, client: &SlowClient<'_>) {
-        if let Some(entry) = self.entries.iter_mut().find(|entry| entry.id == client.entry) {
-            self.entries_bytes -= entry.memory_bytes();
+        let mut entries = lock(&self.entries);
+        let Entries { list, bytes } = &mut *entries;
+        if let Some(entry) = list.iter_mut().find(|entry| entry.id == client.entry) {
+            *bytes -= entry.memory_bytes();
             entry.client_addr = client.addr.to_vec();
             entry.client_name = client.name.to_vec();
-            self.entries_bytes += entry.memory_bytes();
-            self.drop_oldest();
+            *bytes += entry.memory_bytes();
         }
-    }
-
-    pub(crate) fn reset(&mut self) {
-        (self.entries, self.entries_bytes) = (VecDeque::new(), 0);
+        drop(entries);
+        self.drop_oldest();
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.entries.len()
+        lock(&self.entries).list.len()
     }
 
     /// How many were ever noted.
@@ -196,9 +252,8 @@ impl Slowlog {
         self.next_id
     }
 
-    /// Newest first.
-    pub(crate) fn entries(&self) -> impl ExactSizeIterator<Item = &SlowEntry> {
-        self.entries.iter()
+    pub(crate) fn entries(&self) -> &Arc<Mutex<Entries>> {
+        &self.entries
     }
 }
 
@@ -237,9 +292,8 @@ mod tests {
             log.observe(Instant::now(), long.as_bytes(), (WorkerId(1), 7));
         }
         assert_eq!((log.len(), log.total()), (2, 3));
-        let newest = log.entries().next().unwrap();
-        assert_eq!(newest.id, 2);
-        assert!(newest.args[1].ends_with(b"... (72 more bytes)"));
+        assert_eq!(lock(log.entries()).list[0].id, 2);
+        assert!(lock(log.entries()).list[0].args[1].ends_with(b"... (72 more bytes)"));
         settings.slowlog_log_slower_than = -1;
         log.configure(&settings);
         let begun = Instant::now() - Duration::from_secs(1);
@@ -247,7 +301,7 @@ mod tests {
         assert_eq!(log.total(), 3);
         assert_eq!(log.take_unnamed(), [0, 1, 2].map(|id| (WorkerId(1), 7, id)));
         log.name(&SlowClient { entry: 2, addr: b"1.2.3.4:5", name: b"n" });
-        assert_eq!(log.entries().next().unwrap().client_addr, b"1.2.3.4:5");
+        assert_eq!(lock(log.entries()).list[0].client_addr, b"1.2.3.4:5");
     }
 
     #[test]
@@ -266,8 +320,8 @@ mod tests {
         let kept = fill(&mut log);
         assert!((3000..4000).contains(&kept), "{kept}");
         log.name(&SlowClient { entry: 4999, addr: b"", name: &vec![0; LOG_BYTES_MAX / 2] });
-        assert!(log.len() <= kept / 2 + 1 && log.entries().next().unwrap().id == 4999);
-        log.reset();
+        assert!(log.len() <= kept / 2 + 1 && lock(log.entries()).list[0].id == 4999);
+        lock(log.entries()).answer(&["reset"], &mut Vec::new());
         assert_eq!(fill(&mut log), kept);
         log.share_bytes = Some(LOG_BYTES_MAX / 32);
         assert_eq!(fill(&mut log), kept / 32);

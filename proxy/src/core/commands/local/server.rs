@@ -6,6 +6,7 @@ use crate::core::clients::Stall;
 use crate::core::index::ClientIndex;
 use crate::core::{WorkerCore, respond};
 use bytes::BytesMut;
+use holdfast_proto::command::{MALLOC_STATS, MEMORY_DOCTOR};
 use holdfast_proto::internal::CROSS_SLOT_COMMANDS;
 use holdfast_proto::parameters::DebugCommand;
 use holdfast_proto::resp::{RawRequest, encode};
@@ -49,15 +50,10 @@ pub(super) fn memory(
 ) {
     let resp3 = core.clients.get(index).is_some_and(|client| client.resp3);
     match request.arg(1).to_ascii_lowercase().as_slice() {
-        b"doctor" => encode::verbatim(
-            out,
-            b"txt",
-            b"Holdfast makes no memory report here. See INFO memory, and `holdfast doctor` for all nodes.\n",
-            resp3,
-        ),
+        b"doctor" => encode::verbatim(out, b"txt", MEMORY_DOCTOR, resp3),
         // Nodes give memory back by themselves.
         b"purge" => encode::ok(out),
-        b"malloc-stats" => encode::bulk(out, b"Stats not supported for the current allocator"),
+        b"malloc-stats" => encode::bulk(out, MALLOC_STATS),
         b"help" => help(out, MEMORY_HELP),
         _ => unknown_subcommand("memory", request, out),
     }
