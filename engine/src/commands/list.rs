@@ -1,8 +1,7 @@
 //! The list commands.
 
-use super::collection::{
-    at_least, clamp, count_arg, counted_keys, index_of, pop_count, signed_arg,
-};
+use super::collection::{at_least, clamp, count_arg, index_of, signed_arg};
+use super::pop::{Side, blocking_multi_pop, blocking_pop, multi_pop, wait_for};
 use super::{Command, CommandResult, Ctx, is_option};
 use crate::commands::error::CommandError;
 use crate::session::blocking::BlockKind;
@@ -14,7 +13,7 @@ use holdfast_proto::events::EventClasses;
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("blmove", blmove),
     Command::new("blmovem", blmovem),
-    Command::new("blmpop", blmpop),
+    Command::new("blmpop", blocking_multi_pop::<End>),
     Command::new("blpop", |ctx, args| blocking_pop(ctx, args, End::Front)),
     Command::new("brpop", |ctx, args| blocking_pop(ctx, args, End::Back)),
     Command::new("brpoplpush", brpoplpush),
@@ -23,7 +22,7 @@ pub(super) const COMMANDS: &[Command] = &[
     Command::new("llen", llen),
     Command::new("lmove", lmove),
     Command::new("lmovem", lmovem),
-    Command::new("lmpop", lmpop),
+    Command::new("lmpop", multi_pop::<End>),
     Command::new("lpop", |ctx, args| pop(ctx, args, End::Front)),
     Command::new("lpos", lpos),
     Command::new("lpush", |ctx, args| push(ctx, args, End::Front)),
@@ -377,7 +376,7 @@ fn blmovem(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let request =
         MoveMany { source: args[1], target: args[2], from, to, how: How::parse(&args[6..])? };
     if !request.serve(ctx)? {
-        wait_for(ctx, &args[1..2], deadline_ms);
+        wait_for::<End>(ctx, &args[1..2], deadline_ms);
     }
     Ok(())
 }
@@ -467,76 +466,31 @@ fn end_arg(text: &[u8]) -> Result<End, CommandError> {
     }
 }
 
-// ---- the first list that has elements ------------------------------------------------------------
+impl Side for End {
+    const WAITS_FOR: BlockKind = BlockKind::List;
 
-fn blocking_pop(ctx: &mut Ctx<'_>, args: &[&[u8]], end: End) -> CommandResult {
-    let (&timeout, keys) = args[1..].split_last().expect("the arity is checked");
-    let deadline_ms = ctx.deadline_arg(timeout)?;
-    for &key in keys {
-        let Some(list) = ctx.keys.list_mut(key)? else { continue };
+    fn parse(word: &[u8]) -> Result<Self, CommandError> {
+        end_arg(word)
+    }
+
+    fn pop_one(self, ctx: &mut Ctx<'_>, key: &[u8]) -> Result<bool, CommandError> {
+        let Some(list) = ctx.keys.list_mut(key)? else { return Ok(false) };
         ctx.reply.array(2);
         ctx.reply.bulk(key);
-        ctx.reply.bulk_or_null(list.pop(end).as_deref());
-        ctx.keys.changed_by(key, EventClasses::LIST, pop_event(end));
-        return Ok(());
-    }
-    wait_for(ctx, keys, deadline_ms);
-    Ok(())
-}
-
-fn lmpop(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
-    let request = MultiPop::parse(&args[1..])?;
-    if !request.serve(ctx)? {
-        ctx.reply.null_array();
-    }
-    Ok(())
-}
-
-fn blmpop(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
-    let request = MultiPop::parse(&args[2..])?;
-    let deadline_ms = ctx.deadline_arg(args[1])?;
-    if !request.serve(ctx)? {
-        wait_for(ctx, request.keys, deadline_ms);
-    }
-    Ok(())
-}
-
-fn wait_for(ctx: &mut Ctx<'_>, keys: &[&[u8]], deadline_ms: Option<u64>) {
-    if ctx.may_block() {
-        ctx.block_on(keys, deadline_ms, BlockKind::List);
-    } else {
-        ctx.reply.null_array();
-    }
-}
-
-/// `numkeys key [key ...] LEFT|RIGHT [COUNT count]`.
-struct MultiPop<'a, 'b> {
-    keys: &'a [&'b [u8]],
-    end: End,
-    count: usize,
-}
-
-impl<'a, 'b> MultiPop<'a, 'b> {
-    fn parse(args: &'a [&'b [u8]]) -> Result<Self, CommandError> {
-        let (keys, rest) = counted_keys(args)?;
-        let end = end_arg(rest[0])?;
-        let count = pop_count(&rest[1..])?;
-        Ok(Self { keys, end, count })
+        ctx.reply.bulk_or_null(list.pop(self).as_deref());
+        ctx.keys.changed_by(key, EventClasses::LIST, pop_event(self));
+        Ok(true)
     }
 
-    /// Pops from the first list that has elements; `false` if there is none.
-    fn serve(&self, ctx: &mut Ctx<'_>) -> Result<bool, CommandError> {
-        for &key in self.keys {
-            let Some(list) = ctx.keys.list_mut(key)? else { continue };
-            let count = self.count.min(list.len());
-            ctx.reply.array(2);
-            ctx.reply.bulk(key);
-            ctx.reply.array(count);
-            reply_end(&mut ctx.reply, list, count, self.end);
-            remove_end(list, count, self.end);
-            ctx.keys.changed_by(key, EventClasses::LIST, pop_event(self.end));
-            return Ok(true);
-        }
-        Ok(false)
+    fn pop_many(self, ctx: &mut Ctx<'_>, key: &[u8], count: usize) -> Result<bool, CommandError> {
+        let Some(list) = ctx.keys.list_mut(key)? else { return Ok(false) };
+        let count = count.min(list.len());
+        ctx.reply.array(2);
+        ctx.reply.bulk(key);
+        ctx.reply.array(count);
+        reply_end(&mut ctx.reply, list, count, self);
+        remove_end(list, count, self);
+        ctx.keys.changed_by(key, EventClasses::LIST, pop_event(self));
+        Ok(true)
     }
 }

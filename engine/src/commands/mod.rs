@@ -77,6 +77,7 @@ mod keys;
 mod lcs;
 mod list;
 mod object;
+mod pop;
 mod pubsub;
 pub(crate) mod random;
 pub(crate) mod scan;

@@ -3,7 +3,8 @@
 pub(super) mod combine;
 pub(super) mod range;
 
-use super::collection::{Picks, count_arg, counted_keys, picks_args, pop_count, scan_buckets};
+use super::collection::{Picks, count_arg, picks_args, scan_buckets};
+use super::pop::{Side, blocking_multi_pop, blocking_pop, multi_pop};
 use super::scan::{ScanOptions, cursor_arg};
 use super::{Command, CommandResult, Ctx, is_option};
 use crate::commands::error::CommandError;
@@ -18,13 +19,13 @@ use holdfast_proto::events::EventClasses;
 use smallvec::SmallVec;
 
 pub(super) const COMMANDS: &[Command] = &[
-    Command::new("bzmpop", bzmpop),
+    Command::new("bzmpop", blocking_multi_pop::<Which>),
     Command::new("bzpopmax", |ctx, args| blocking_pop(ctx, args, Which::Max)),
     Command::new("bzpopmin", |ctx, args| blocking_pop(ctx, args, Which::Min)),
     Command::new("zadd", |ctx, args| add(ctx, args, false)),
     Command::new("zcard", zcard),
     Command::new("zincrby", |ctx, args| add(ctx, args, true)),
-    Command::new("zmpop", zmpop),
+    Command::new("zmpop", multi_pop::<Which>),
     Command::new("zmscore", zmscore),
     Command::new("zpopmax", |ctx, args| pop(ctx, args, Which::Max)),
     Command::new("zpopmin", |ctx, args| pop(ctx, args, Which::Min)),
@@ -399,77 +400,34 @@ fn take(reply: &mut Reply<'_>, zset: &mut ZSet, count: usize, which: Which, layo
     zset.remove_ranks(ranks);
 }
 
-fn blocking_pop(ctx: &mut Ctx<'_>, args: &[&[u8]], which: Which) -> CommandResult {
-    let (&timeout, keys) = args[1..].split_last().expect("the arity is checked");
-    let deadline_ms = ctx.deadline_arg(timeout)?;
-    for &key in keys {
-        let Some(zset) = ctx.keys.zset_mut(key)? else { continue };
+impl Side for Which {
+    const WAITS_FOR: BlockKind = BlockKind::ZSet;
+
+    fn parse(word: &[u8]) -> Result<Self, CommandError> {
+        match word {
+            _ if is_option(word, "MIN") => Ok(Self::Min),
+            _ if is_option(word, "MAX") => Ok(Self::Max),
+            _ => Err(CommandError::Syntax),
+        }
+    }
+
+    fn pop_one(self, ctx: &mut Ctx<'_>, key: &[u8]) -> Result<bool, CommandError> {
+        let Some(zset) = ctx.keys.zset_mut(key)? else { return Ok(false) };
         ctx.reply.array(3);
         ctx.reply.bulk(key);
-        take(&mut ctx.reply, zset, 1, which, Layout::Flat);
-        ctx.keys.changed_by(key, EventClasses::ZSET, pop_event(which));
-        return Ok(());
-    }
-    wait_for(ctx, keys, deadline_ms);
-    Ok(())
-}
-
-fn zmpop(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
-    let request = MultiPop::parse(&args[1..])?;
-    if !request.serve(ctx)? {
-        ctx.reply.null_array();
-    }
-    Ok(())
-}
-
-fn bzmpop(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
-    let request = MultiPop::parse(&args[2..])?;
-    let deadline_ms = ctx.deadline_arg(args[1])?;
-    if !request.serve(ctx)? {
-        wait_for(ctx, request.keys, deadline_ms);
-    }
-    Ok(())
-}
-
-fn wait_for(ctx: &mut Ctx<'_>, keys: &[&[u8]], deadline_ms: Option<u64>) {
-    if ctx.may_block() {
-        ctx.block_on(keys, deadline_ms, BlockKind::ZSet);
-    } else {
-        ctx.reply.null_array();
-    }
-}
-
-/// `numkeys key [key ...] MIN|MAX [COUNT count]`.
-struct MultiPop<'a, 'b> {
-    keys: &'a [&'b [u8]],
-    which: Which,
-    count: usize,
-}
-
-impl<'a, 'b> MultiPop<'a, 'b> {
-    fn parse(args: &'a [&'b [u8]]) -> Result<Self, CommandError> {
-        let (keys, rest) = counted_keys(args)?;
-        let which = match rest[0] {
-            which if is_option(which, "MIN") => Which::Min,
-            which if is_option(which, "MAX") => Which::Max,
-            _ => return Err(CommandError::Syntax),
-        };
-        let count = pop_count(&rest[1..])?;
-        Ok(Self { keys, which, count })
+        take(&mut ctx.reply, zset, 1, self, Layout::Flat);
+        ctx.keys.changed_by(key, EventClasses::ZSET, pop_event(self));
+        Ok(true)
     }
 
-    /// Pops from the first sorted set that has members; `false` if there is none.
-    fn serve(&self, ctx: &mut Ctx<'_>) -> Result<bool, CommandError> {
-        for &key in self.keys {
-            let Some(zset) = ctx.keys.zset_mut(key)? else { continue };
-            let count = self.count.min(zset.len());
-            ctx.reply.array(2);
-            ctx.reply.bulk(key);
-            ctx.reply.array(count);
-            take(&mut ctx.reply, zset, count, self.which, Layout::Nested);
-            ctx.keys.changed_by(key, EventClasses::ZSET, pop_event(self.which));
-            return Ok(true);
-        }
-        Ok(false)
+    fn pop_many(self, ctx: &mut Ctx<'_>, key: &[u8], count: usize) -> Result<bool, CommandError> {
+        let Some(zset) = ctx.keys.zset_mut(key)? else { return Ok(false) };
+        let count = count.min(zset.len());
+        ctx.reply.array(2);
+        ctx.reply.bulk(key);
+        ctx.reply.array(count);
+        take(&mut ctx.reply, zset, count, self, Layout::Nested);
+        ctx.keys.changed_by(key, EventClasses::ZSET, pop_event(self));
+        Ok(true)
     }
 }
