@@ -235,12 +235,7 @@ pub(crate) fn write_waiter(waiter: &Waiter, out: &mut Vec<u8>) {
     length(waiter.db.into(), out);
     out.push(u8::from(waiter.resp3) | u8::from(waiter.suspended) << 1);
     length(waiter.tag, out);
-    out.push(match waiter.request.kind {
-        BlockKind::List => 0,
-        BlockKind::ZSet => 1,
-        BlockKind::Stream => 2,
-        BlockKind::StreamGroup => 3,
-    });
+    out.push(waiter.request.kind as u8);
     for at in [waiter.request.deadline_ms, waiter.request.look_again_ms] {
         length(at.map_or(0, |at| at.saturating_add(1)), out);
     }
@@ -388,13 +383,7 @@ impl<'a> Section<'a> {
         let flags = self.0.byte()?;
         let (resp3, suspended) = (flags & 1 != 0, flags & 2 != 0);
         let tag = self.number()?;
-        let kind = match self.0.byte()? {
-            0 => BlockKind::List,
-            1 => BlockKind::ZSet,
-            2 => BlockKind::Stream,
-            3 => BlockKind::StreamGroup,
-            _ => return Err(LoadError::Section),
-        };
+        let kind = *BlockKind::ALL.get(usize::from(self.0.byte()?)).ok_or(LoadError::Section)?;
         let deadline_ms = self.number()?.checked_sub(1);
         let look_again_ms = self.number()?.checked_sub(1);
         let keys = (0..self.0.count(1)?).map(|_| self.bytes().map(Into::into));

@@ -9,9 +9,7 @@ use crate::session::outcome::Outcomes;
 use crate::session::reply::Reply;
 use crate::store::Clock;
 use crate::store::entry::Entry;
-use crate::types::ValueRef;
 use crate::types::num::LongDouble;
-use crate::types::stream::group::Groups;
 use holdfast_proto::frame::{AnswerStatus, UnblockReason};
 use holdfast_proto::ids::WorkerId;
 use holdfast_proto::slot::Slot;
@@ -39,16 +37,6 @@ const REPLY_BYTES_ENOUGH: usize = 32 << 20;
 const PROMISED_MS: u64 = 50;
 /// A waiter with a locked key is looked at again after so long.
 const LOCKED_MS: u64 = 2;
-
-/// Which waits a value can end.
-fn kind_of(value: ValueRef<'_>) -> Option<BlockKind> {
-    match value {
-        ValueRef::List(_) => Some(BlockKind::List),
-        ValueRef::ZSet(_) => Some(BlockKind::ZSet),
-        ValueRef::Stream(_) => Some(BlockKind::Stream),
-        _ => None,
-    }
-}
 
 fn is_peek(waiter: &Waiter) -> bool {
     waiter.command.strip_prefix(b"*4\r\n$5\r\n").is_some_and(|rest| rest.starts_with(PEEK))
@@ -111,30 +99,23 @@ impl Engine {
     /// Together with some whose time has come too, as far as that is quick: nobody can defer this record.
     fn look_again_with_others(&mut self, order: u64, name: WaiterName) {
         const BYTES_MAX: usize = 4 << 20;
-        /// What it is worth to look how long a node is.
-        const NODE_BYTES: usize = 16;
-        // A pending entry that was deleted is looked up once, and counts as no claim.
-        let pending_bytes = 64;
         let clock =
             Clock { now_ms: self.time_ms, applied_ms: self.time_ms, apply: true, script: false };
-        // About what they go through, by content alone: a look-up takes one node.
-        let (mut orders, mut bytes, mut longest) = (BTreeSet::from([order]), 0, BTreeMap::new());
+        // About what they go through.
+        let (mut orders, mut bytes, mut costs) = (BTreeSet::from([order]), 0, BTreeMap::new());
         'others: for other in self.space.waiters.to_look_again(name, self.time_ms) {
             let Some(waiter) = self.space.waiters.get(other) else { continue };
             let (db, names) = (waiter.db, waiter.request.keys.clone());
             bytes += waiter.counted();
             let mut keys = self.space.keys(db, clock);
             for name in names {
-                if let Some(ValueRef::Stream(stream)) = keys.peek_live(&name).map(Entry::value) {
-                    let lens = stream.log.nodes().iter().map(|node| node.packed().byte_len());
-                    let node_bytes = *longest.entry((db, name)).or_insert_with(|| {
-                        bytes += lens.len() * NODE_BYTES;
-                        let groups = stream.groups().into_iter().flat_map(Groups::iter);
-                        let pending = groups.map(|group| group.pending_len()).max().unwrap_or(0);
-                        lens.take(BYTES_MAX / NODE_BYTES).max().unwrap_or(0)
-                            + pending * pending_bytes
+                if let Some(value) = keys.peek_live(&name).map(Entry::value) {
+                    let cost = *costs.entry((db, name)).or_insert_with(|| {
+                        let (cost, measuring) = value.retry_cost(BYTES_MAX);
+                        bytes += measuring;
+                        cost
                     });
-                    bytes += node_bytes;
+                    bytes += cost;
                 }
                 if bytes > BYTES_MAX {
                     break 'others;
@@ -185,7 +166,7 @@ impl Engine {
         loop {
             let data = &self.space.dbs[usize::from(db)];
             let next = self.space.waiters.next_to_look_at(db, last, |key| {
-                kind_of(data.slot(Slot::of_key(key).index())?.entries.get(key)?.value())
+                data.slot(Slot::of_key(key).index())?.entries.get(key)?.value().serves()
             });
             let Some(place) = next else { return };
             self.serve_key(&place, &mut in_vain, turn, position, out);
@@ -276,7 +257,7 @@ impl Engine {
     fn kind_of(&mut self, (db, key): &WaitedKey) -> Option<BlockKind> {
         let clock =
             Clock { now_ms: self.time_ms, applied_ms: self.time_ms, apply: false, script: false };
-        kind_of(self.space.keys(*db, clock).peek(key)?)
+        self.space.keys(*db, clock).peek(key)?.serves()
     }
 
     /// Whether it has read streams in vain, or is left to a later entry: nothing that another waiter does changes that.
@@ -328,7 +309,7 @@ impl Engine {
             }
             out.buf.truncate(start);
             turn.looks += waiter.counted() / BYTES_PER_LOOK;
-            return matches!(wanted, BlockKind::Stream | BlockKind::StreamGroup);
+            return wanted.leaves_elements();
         }
         turn.replied += out.buf.len() - start + self.holding.skipped;
         self.holding.end_reply(&mut out.buf, start);

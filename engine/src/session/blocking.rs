@@ -28,6 +28,16 @@ pub(crate) enum BlockKind {
     StreamGroup,
 }
 
+impl BlockKind {
+    /// By the numbers that checkpoints have for them.
+    pub(crate) const ALL: [Self; 4] = [Self::List, Self::ZSet, Self::Stream, Self::StreamGroup];
+
+    /// Whether such a command only reads what it waited for, so that others can have the same.
+    pub(crate) fn leaves_elements(self) -> bool {
+        matches!(self, Self::Stream | Self::StreamGroup)
+    }
+}
+
 /// What a handler asks for when it cannot be served.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct BlockRequest {
@@ -341,7 +351,7 @@ impl Waiters {
         let is_due = |order: &u64| {
             let Waiter { name, request, .. } = &self.waiters[order];
             // Any number can read the same entries, and another worker's link may be full.
-            let reads = matches!(request.kind, BlockKind::Stream | BlockKind::StreamGroup);
+            let reads = request.kind.leaves_elements();
             name.slot == with.slot
                 && request.look_again_ms.is_some_and(|at| at <= now_ms)
                 && !(reads && request.is_left_over() && name.worker != with.worker)

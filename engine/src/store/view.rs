@@ -7,11 +7,6 @@ use crate::store::entry::{Deadline, Entry};
 use crate::store::evict::Access;
 use crate::store::hash;
 use crate::store::table::Keyed;
-use crate::types::hash::Hash;
-use crate::types::list::List;
-use crate::types::set::Set;
-use crate::types::stream::Stream;
-use crate::types::zset::ZSet;
 use crate::types::{StrRef, Value, ValueMut, ValueRef};
 use holdfast_proto::events::EventClasses;
 use holdfast_proto::slot::Slot;
@@ -425,6 +420,18 @@ impl Keys<'_> {
         Ok(entry.raw_mut().expect("the entry is raw"))
     }
 
+    /// Before a collection is added to: creates it if the key is missing.
+    #[inline]
+    pub(crate) fn prepare_collection(&mut self, key: &[u8], empty: impl FnOnce() -> Value) {
+        if self.get_mut(key).is_none() {
+            self.insert_new(Entry::new(key, empty(), None));
+            self.notify(EventClasses::NEW, "new", key);
+        }
+        if self.space.lookups.is_wide {
+            self.unpack(key);
+        }
+    }
+
     /// Sets what is known about a key's use.
     pub(crate) fn restore_access(
         &mut self,
@@ -531,51 +538,3 @@ pub(crate) enum NewExpiry {
     Keep,
     At(Deadline),
 }
-
-/// The three accessors of an aggregate type.
-macro_rules! typed {
-    ($Type:ident, $read:ident, $write:ident, $create:ident) => {
-        impl Keys<'_> {
-            /// The value to read, counted as a hit or a miss; WRONGTYPE for another type.
-            pub(crate) fn $read(&mut self, key: &[u8]) -> Result<Option<&$Type>, CommandError> {
-                match self.get(key) {
-                    None => Ok(None),
-                    Some(ValueRef::$Type(value)) => Ok(Some(value)),
-                    Some(_) => Err(CommandError::WrongType),
-                }
-            }
-
-            /// The value to change; call [`Keys::modified`] after a change.
-            pub(crate) fn $write(
-                &mut self,
-                key: &[u8],
-            ) -> Result<Option<&mut $Type>, CommandError> {
-                match self.get_mut(key) {
-                    None => Ok(None),
-                    Some(ValueMut::$Type(value)) => Ok(Some(value)),
-                    Some(_) => Err(CommandError::WrongType),
-                }
-            }
-
-            /// The value to change, created if missing; call [`Keys::modified`] after a change
-            /// (it also deletes a value that was created but stayed empty).
-            pub(crate) fn $create(&mut self, key: &[u8]) -> Result<&mut $Type, CommandError> {
-                if self.get_mut(key).is_none() {
-                    let entry = Entry::new(key, Value::$Type(Default::default()), None);
-                    self.insert_new(entry);
-                    self.notify(EventClasses::NEW, "new", key);
-                }
-                if self.space.lookups.is_wide {
-                    self.unpack(key);
-                }
-                Ok(self.$write(key)?.expect("the key was just inserted"))
-            }
-        }
-    };
-}
-
-typed!(List, list, list_mut, list_or_new);
-typed!(Set, set, set_mut, set_or_new);
-typed!(ZSet, zset, zset_mut, zset_or_new);
-typed!(Hash, hash, hash_mut, hash_or_new);
-typed!(Stream, stream, stream_mut, stream_or_new);

@@ -6,6 +6,7 @@ use crate::config::EngineLimits;
 use crate::rdb::Error;
 use crate::rdb::decode::{Decoder, Source};
 use crate::rdb::encode::{StringWriter, length};
+use crate::session::blocking::BlockKind;
 
 /// With more elements than this a table is written in parts.
 pub(super) const LARGE_LEN: usize = 1024;
@@ -37,6 +38,9 @@ pub(crate) trait DataType {
     /// Its RDB form has times as the shard has them, so a move to another shard must [shift](Self::shift_times) them.
     const HAS_SHARD_TIMES: bool = false;
 
+    /// Which blocked commands a key of this type can serve.
+    const SERVES: Option<BlockKind> = None;
+
     /// The elements of a collection whose key is deleted when they are gone; `None` for other types.
     fn aggregate_len(&self) -> Option<usize> {
         None
@@ -65,6 +69,12 @@ pub(crate) trait DataType {
     fn audit_weight(&self) -> (usize, bool) {
         let len = self.aggregate_len().unwrap_or(0);
         (len, len > AUDITED_ELEMENTS_MAX)
+    }
+
+    /// About how many bytes a blocked command goes through when it is run again on this value, and how many it took to find
+    /// that out. It need not count beyond `bytes_max`.
+    fn retry_cost(&self, _bytes_max: usize) -> (usize, usize) {
+        (0, 0)
     }
 
     /// For a shard whose time is ahead by so much.
@@ -120,3 +130,44 @@ pub(crate) trait DataType {
         limits: &EngineLimits,
     ) -> Result<Value, Error>;
 }
+
+/// Gives [`crate::store::Keys`] the three accessors of a collection, whose type has the name of its variant of [`Value`].
+macro_rules! accessors {
+    ($Type:ident, $read:ident, $write:ident, $create:ident) => {
+        const _: () = {
+            use $crate::commands::error::CommandError;
+            use $crate::types::{Value, ValueMut, ValueRef};
+
+            impl $crate::store::Keys<'_> {
+                /// The value to read, counted as a hit or a miss; WRONGTYPE for another type.
+                pub(crate) fn $read(&mut self, key: &[u8]) -> Result<Option<&$Type>, CommandError> {
+                    match self.get(key) {
+                        None => Ok(None),
+                        Some(ValueRef::$Type(value)) => Ok(Some(value)),
+                        Some(_) => Err(CommandError::WrongType),
+                    }
+                }
+
+                /// The value to change; call [`Self::modified`] after a change.
+                pub(crate) fn $write(
+                    &mut self,
+                    key: &[u8],
+                ) -> Result<Option<&mut $Type>, CommandError> {
+                    match self.get_mut(key) {
+                        None => Ok(None),
+                        Some(ValueMut::$Type(value)) => Ok(Some(value)),
+                        Some(_) => Err(CommandError::WrongType),
+                    }
+                }
+
+                /// The value to change, created if missing; call [`Self::modified`] after a change
+                /// (it also deletes a value that was created but stayed empty).
+                pub(crate) fn $create(&mut self, key: &[u8]) -> Result<&mut $Type, CommandError> {
+                    self.prepare_collection(key, || Value::$Type(Default::default()));
+                    Ok(self.$write(key)?.expect("the key was just inserted"))
+                }
+            }
+        };
+    };
+}
+pub(super) use accessors;

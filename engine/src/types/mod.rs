@@ -35,6 +35,7 @@ use crate::config::EngineLimits;
 use crate::rdb;
 use crate::rdb::decode::{Decoder, Source};
 use crate::rdb::encode::StringWriter;
+use crate::session::blocking::BlockKind;
 pub(crate) use data_type::{DataType, Packing};
 use hash::Hash;
 use holdfast_proto::parameters::PACKED_ENTRIES_MAX;
@@ -142,6 +143,7 @@ forward! {
     fn digest(digest: &mut Digest);
     fn content_digest(digest: &mut Digest);
     fn audit_weight() -> (usize, bool);
+    fn retry_cost(bytes_max: usize) -> (usize, usize);
     fn packing() -> Packing;
     fn longest_element() -> usize;
     fn rdb_kind() -> u8;
@@ -158,6 +160,14 @@ impl ValueRef<'_> {
     pub fn type_name(self) -> &'static str {
         fn of<T: DataType>(_: &T) -> &'static str {
             T::NAME
+        }
+        with_type!(self, it => of(it))
+    }
+
+    /// See [`DataType::SERVES`].
+    pub(crate) fn serves(self) -> Option<BlockKind> {
+        fn of<T: DataType>(_: &T) -> Option<BlockKind> {
+            T::SERVES
         }
         with_type!(self, it => of(it))
     }

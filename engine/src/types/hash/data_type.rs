@@ -12,8 +12,10 @@ use crate::rdb::ziplist::Ziplist;
 use crate::rdb::zipmap::Zipmap;
 use crate::rdb::{Error, kind};
 use crate::types::Value;
-use crate::types::data_type::{DataType, LARGE_LEN, Packing};
+use crate::types::data_type::{DataType, LARGE_LEN, Packing, accessors};
 use crate::types::packed::Item;
+
+accessors!(Hash, hash, hash_mut, hash_or_new);
 
 impl DataType for Hash {
     const NAME: &str = "hash";

@@ -11,12 +11,16 @@ use crate::rdb::encode::{StringWriter, length};
 use crate::rdb::value::listpack;
 use crate::rdb::ziplist::Ziplist;
 use crate::rdb::{Error, kind};
+use crate::session::blocking::BlockKind;
 use crate::types::Value;
-use crate::types::data_type::{DataType, LARGE_NODES};
+use crate::types::data_type::{DataType, LARGE_NODES, accessors};
 use crate::types::packed::Packed;
+
+accessors!(List, list, list_mut, list_or_new);
 
 impl DataType for List {
     const NAME: &str = "list";
+    const SERVES: Option<BlockKind> = Some(BlockKind::List);
     const RDB_KINDS: &[u8] =
         &[kind::LIST, kind::LIST_ZIPLIST, kind::LIST_QUICKLIST, kind::LIST_QUICKLIST_2];
 

@@ -11,8 +11,10 @@ use crate::rdb::intset::Intset;
 use crate::rdb::value::{TWICE, listpack, write_item};
 use crate::rdb::{Error, kind};
 use crate::types::Value;
-use crate::types::data_type::{DataType, LARGE_LEN, Packing};
+use crate::types::data_type::{DataType, LARGE_LEN, Packing, accessors};
 use crate::types::seen::Seen;
+
+accessors!(Set, set, set_mut, set_or_new);
 
 impl DataType for Set {
     const NAME: &str = "set";

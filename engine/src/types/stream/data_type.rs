@@ -9,11 +9,15 @@ use crate::memory::allocated;
 use crate::rdb::decode::{Decoder, Source};
 use crate::rdb::encode::{StringWriter, length};
 use crate::rdb::{Error, kind};
+use crate::session::blocking::BlockKind;
 use crate::types::Value;
-use crate::types::data_type::{AUDITED_ELEMENTS_MAX, DataType, LARGE_NODES};
+use crate::types::data_type::{AUDITED_ELEMENTS_MAX, DataType, LARGE_NODES, accessors};
+
+accessors!(Stream, stream, stream_mut, stream_or_new);
 
 impl DataType for Stream {
     const NAME: &str = "stream";
+    const SERVES: Option<BlockKind> = Some(BlockKind::Stream);
     const RDB_KINDS: &[u8] = &[
         kind::STREAM_LISTPACKS,
         kind::STREAM_LISTPACKS_2,
@@ -35,6 +39,19 @@ impl DataType for Stream {
         let producers = self.producers().map_or(0, Producers::memory);
         // A key has it in a box.
         allocated(size_of::<Self>()) + self.log.memory() + groups + producers
+    }
+
+    /// By content alone: a look-up takes one node.
+    fn retry_cost(&self, bytes_max: usize) -> (usize, usize) {
+        /// What it is worth to look how long a node is.
+        const NODE_BYTES: usize = 16;
+        /// A pending entry that was deleted is looked up once, and counts as no claim.
+        const PENDING_BYTES: usize = 64;
+        let lens = self.log.nodes().iter().map(|node| node.packed().byte_len());
+        let measuring = lens.len() * NODE_BYTES;
+        let groups = self.groups().into_iter().flat_map(Groups::iter);
+        let pending = groups.map(|group| group.pending_len()).max().unwrap_or(0);
+        (lens.take(bytes_max / NODE_BYTES).max().unwrap_or(0) + pending * PENDING_BYTES, measuring)
     }
 
     fn encoding(&self) -> &'static str {

@@ -10,16 +10,20 @@ use crate::rdb::encode::{StringWriter, double, length};
 use crate::rdb::value::{TWICE, are_short, listpack, pairs, write_item};
 use crate::rdb::ziplist::Ziplist;
 use crate::rdb::{Error, kind};
+use crate::session::blocking::BlockKind;
 use crate::types::Value;
-use crate::types::data_type::{DataType, LARGE_LEN, Packing};
+use crate::types::data_type::{DataType, LARGE_LEN, Packing, accessors};
 use crate::types::packed::Item;
 use std::ops::Range;
 
 /// Elements in one part.
 const PART_LEN: usize = 64;
 
+accessors!(ZSet, zset, zset_mut, zset_or_new);
+
 impl DataType for ZSet {
     const NAME: &str = "zset";
+    const SERVES: Option<BlockKind> = Some(BlockKind::ZSet);
     const RDB_KINDS: &[u8] = &[kind::ZSET, kind::ZSET_2, kind::ZSET_ZIPLIST, kind::ZSET_LISTPACK];
 
     fn aggregate_len(&self) -> Option<usize> {
