@@ -12,6 +12,7 @@
 //! 3. Record the new version (`engine/tests/levels`): from then on a test replays it with every build.
 
 pub use holdfast_proto::level::{EXECUTE_FIRST, LEVEL_MIN};
+use holdfast_proto::level::{Versioned, can_read};
 
 /// The highest format version that this build knows.
 ///
@@ -25,15 +26,8 @@ pub const LEVEL: u16 = 36;
 #[error("{}", holdfast_proto::level::describe_unknown(*.0))]
 pub struct UnsupportedLevel(pub u16);
 
-impl UnsupportedLevel {
-    /// It is from before [`EXECUTE_FIRST`], and the bridge release applies it. Otherwise only a newer build does.
-    pub fn is_too_old(self) -> bool {
-        self.0 < EXECUTE_FIRST
-    }
-}
-
-/// The one check of an entry's format version.
+/// For a build that knows the versions up to `level_max`.
 #[inline]
-pub(crate) fn check_entry(level: u16, level_max: u16) -> Result<(), UnsupportedLevel> {
-    (EXECUTE_FIRST..=level_max).contains(&level).ok_or(UnsupportedLevel(level))
+pub fn check_entry(level: u16, level_max: u16) -> Result<(), UnsupportedLevel> {
+    can_read(Versioned::LogEntry, level, level_max).ok_or(UnsupportedLevel(level))
 }

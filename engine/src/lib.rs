@@ -57,7 +57,7 @@ pub use execute::{
 };
 pub use holdfast_proto::parameters::EvictPolicy;
 pub use internal_record::InternalRecord;
-pub use level::{EXECUTE_FIRST, LEVEL, LEVEL_MIN, UnsupportedLevel};
+pub use level::{EXECUTE_FIRST, LEVEL, LEVEL_MIN, UnsupportedLevel, check_entry};
 pub use memory::growth::NO_GROWTH;
 pub use migration::{Gate, MoveError};
 pub use script::{BusyScript, Kill};

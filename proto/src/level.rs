@@ -1,4 +1,6 @@
-//! The oldest format versions (`engine/src/level.rs`) that this build reads.
+//! The oldest format versions (`engine/src/level.rs`) that this build reads, and the checks of a version.
+//!
+//! Whatever depends on a version asks here: [`can_read`], [`needs_bridge`], or a method of a command, node or topology.
 
 /// Of checkpoints, backups and metadata: the version of the release ea595525. No release has written a lower one.
 pub const LEVEL_MIN: u16 = 33;
@@ -21,6 +23,24 @@ pub fn describe_unknown(level: impl Into<u64>) -> String {
     format!("format version {level}, which {reader}")
 }
 
+/// What has a format version.
+#[derive(Clone, Copy)]
+pub enum Versioned {
+    LogEntry,
+    /// A checkpoint, a backup or the metadata.
+    State,
+}
+
+/// Whether this build reads something of this version, if it knows those up to `level_max`.
+#[inline]
+pub fn can_read(what: Versioned, level: u16, level_max: u16) -> bool {
+    let oldest = match what {
+        Versioned::LogEntry => EXECUTE_FIRST,
+        Versioned::State => LEVEL_MIN,
+    };
+    (oldest..=level_max).contains(&level)
+}
+
 /// Whether a cluster or a log entry of this version needs the bridge. A cluster without shards has version 0.
 pub fn needs_bridge(level: impl Into<u64>) -> bool {
     (LEVEL_MIN.into()..EXECUTE_FIRST.into()).contains(&level.into())
@@ -34,9 +54,25 @@ impl crate::v1::Topology {
 
     /// Refuses a cluster of a version below [`LEVEL_MIN`].
     pub fn check_level(&self) -> Result<(), String> {
-        match (1..LEVEL_MIN.into()).contains(&self.level) {
-            true => Err(format!("its cluster has {}", describe_unknown(self.level))),
-            false => Ok(()),
+        let level = u16::try_from(self.level).unwrap_or(u16::MAX);
+        match level == 0 || can_read(Versioned::State, level, u16::MAX) {
+            true => Ok(()),
+            false => Err(format!("its cluster has {}", describe_unknown(level))),
         }
+    }
+}
+
+impl crate::v1::NodeInfo {
+    /// Whether its build applies entries of this version.
+    pub fn knows_level(&self, level: u32) -> bool {
+        self.level >= level
+    }
+}
+
+impl crate::command::CommandSpec {
+    /// Whether a shard of this version has the command.
+    #[inline]
+    pub fn exists_at(&self, level: u16) -> bool {
+        self.level <= level
     }
 }

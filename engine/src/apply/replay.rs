@@ -36,8 +36,8 @@ pub enum ReplayError {
 
 impl ReplayError {
     /// The entry is from before format version 35, and the bridge release applies it.
-    pub fn is_too_old(self) -> bool {
-        matches!(self, Self::Level { level, .. } if UnsupportedLevel(level).is_too_old())
+    pub fn needs_bridge(self) -> bool {
+        matches!(self, Self::Level { level, .. } if holdfast_proto::level::needs_bridge(level))
     }
 
     pub(crate) fn of_level(index: u64, UnsupportedLevel(level): UnsupportedLevel) -> Self {
@@ -320,7 +320,7 @@ mod tests {
             unknown[2..4].copy_from_slice(&level.to_le_bytes());
             let error = replay.apply(2, &unknown, go_on).unwrap_err();
             assert_eq!(
-                (error, error.is_too_old()),
+                (error, error.needs_bridge()),
                 (ReplayError::Level { index: 2, level }, level < LEVEL)
             );
             let mut follower = Engine::new(EngineConfig::default());

@@ -11,6 +11,7 @@ use crate::rdb::{self, kind, opcode};
 use crate::store::entry::{Deadline, Entry};
 use crate::store::hash;
 use crate::types::room::{Growable, with_room};
+use holdfast_proto::level::{Versioned, can_read};
 use holdfast_proto::slot::Slot;
 use std::borrow::Cow;
 use std::io::Read;
@@ -316,7 +317,7 @@ impl<R: Read> Loader<R> {
     fn begin(&mut self, head: Head) -> Result<(), LoadError> {
         // The release ea595525 writes level 1 for a shard that has not applied any entry.
         let level = if (head.level, head.time_ms) == (1, 0) { LEVEL_MIN } else { head.level };
-        if !(LEVEL_MIN..=self.engine.cfg.level_max).contains(&level) {
+        if !can_read(Versioned::State, level, self.engine.cfg.level_max) {
             return Err(LoadError::Level(level.into()));
         }
         if self.head.is_some() || self.loaded != Totals::default() || head.databases == 0 {

@@ -272,7 +272,7 @@ fn looks_up_elements(spec: &CommandSpec) -> bool {
 /// Finds a command by its name in any case, if it exists in this format version.
 pub(crate) fn lookup(name: &[u8], level: u16) -> Option<&'static Registered> {
     static REGISTRY: OnceLock<Registry> = OnceLock::new();
-    REGISTRY.get_or_init(Registry::new).find(name).filter(|command| command.spec.level <= level)
+    REGISTRY.get_or_init(Registry::new).find(name).filter(|command| command.spec.exists_at(level))
 }
 
 /// The error for a name that [`lookup`] does not know.

@@ -201,7 +201,7 @@ impl<'a> Host<'a> {
         is_loading: bool,
     ) -> Result<&'static CommandSpec, CallError> {
         let spec = table::resolve(args[0], args.get(1).copied());
-        let Some(spec) = spec.ok().filter(|spec| spec.level <= self.space.level) else {
+        let Some(spec) = spec.ok().filter(|spec| spec.exists_at(self.space.level)) else {
             return Err(refused("Unknown Redis command called from script"));
         };
         if !spec.arity_fits(args.len()) {

@@ -16,7 +16,7 @@ use holdfast_platform::faults::{self, Point};
 use holdfast_platform::{bridge, clock};
 use holdfast_proto::frame::{BATCH_HEADER_LEN, RecordOp};
 use holdfast_proto::ids::{LogIndex, WorkerId};
-use holdfast_proto::level::{EXECUTE_FIRST, describe_unknown, needs_bridge};
+use holdfast_proto::level::needs_bridge;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 
@@ -165,10 +165,10 @@ impl Executor {
         let Ok((batch, records)) = replay::records(index.0, &entry.data) else {
             return self.stop_at(index, "its header is not understood");
         };
-        if !(EXECUTE_FIRST..=self.node.level).contains(&batch.level) {
+        if let Err(unsupported) = holdfast_engine::check_entry(batch.level, self.node.level) {
             let why = match needs_bridge(batch.level) {
                 true => bridge::take_over("the log").to_string(),
-                false => format!("it has {}", describe_unknown(batch.level)),
+                false => format!("it has {unsupported}"),
             };
             return self.stop_at(index, &why);
         }

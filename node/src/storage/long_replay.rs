@@ -35,7 +35,7 @@ impl<'a> LongReplay<'a> {
     ) -> anyhow::Result<()> {
         let packing = self.packing.get_or_insert_with(|| Packing::of(footprint(replay.engine())));
         replay.apply(index, entry, |_, _| false).inspect_err(|error| {
-            if error.is_too_old() {
+            if error.needs_bridge() {
                 tracing::error!("{}", bridge::take_over("a log that is replayed"));
             }
         })?;

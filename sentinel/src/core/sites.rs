@@ -344,7 +344,7 @@ fn is_free(view: &ClusterView, shard: &v1::ShardInfo, node: &v1::NodeInfo) -> bo
 
 /// It would end at the first entry.
 fn is_too_old(view: &ClusterView, node: &v1::NodeInfo) -> bool {
-    (1..view.topology.level).contains(&node.level)
+    node.level != 0 && !node.knows_level(view.topology.level)
 }
 
 /// How many copies a node has.

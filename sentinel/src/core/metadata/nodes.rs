@@ -142,7 +142,7 @@ impl Metadata {
             return Ok(Outcome::Unchanged);
         }
         let mut nodes = topology.nodes.iter().filter(|node| !node.heartbeat_addr.is_empty());
-        if let Some(node) = nodes.find(|node| node.level < level) {
+        if let Some(node) = nodes.find(|node| !node.knows_level(level)) {
             return Err(Rejection::UnknownLevel { node: node.id, known: node.level });
         }
         let former = std::mem::replace(&mut topology.level, level);
