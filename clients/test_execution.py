@@ -1,6 +1,7 @@
 """What follows from the primary executing first: scripts, transactions and WATCH, beside a real Redis."""
 
 import contextlib
+import time
 import unittest
 
 import cluster
@@ -87,6 +88,40 @@ class LikeRedis(Servers):
 
         self.assertEqual(self.same(program), [])
 
+    def test_min_replicas_to_write_holds_for_scripts(self):
+        def program(server):
+            with server.connect() as c:
+                self.assertEqual([c("SET", "k", 1), c("CONFIG SET min-replicas-to-write 5")], ["OK", "OK"])
+                try:
+                    until(lambda: c("SET", "k", 1) != "OK")
+                    return [c("EVAL", script, 1, "k")[:10] for script in [
+                        "return redis.call('incr', KEYS[1])", "#!lua\nreturn 1", "return redis.call('get', KEYS[1])"]]
+                finally:
+                    c("CONFIG SET min-replicas-to-write 0")
+                    until(lambda: c("FLUSHALL") == "OK")
+
+        self.assertEqual(self.same(program), ["NOREPLICAS", "NOREPLICAS", "1"])
+
+    def test_a_slow_transaction_is_executed_whole(self):
+        spin = "for i = 1, ARGV[1] do end"
+
+        def program(server):
+            with server.connect() as c:
+                c.socket.settimeout(120)
+                began = time.monotonic()
+                c("EVAL", spin, 1, "{k}", 20_000_000)
+                steps_per_second = int(20_000_000 / (time.monotonic() - began))
+                c("RPUSH", "{k}list", "a", "b"), c("SETRANGE", "{k}long", 4 << 20, "x"), c("MULTI")
+                # Some six seconds, in which it copies 1.2 GB without ever holding more than two values.
+                for _ in range(6):
+                    c("EVAL", spin, 1, "{k}", steps_per_second), c("LRANGE", "{k}list", 0, -1), c("INCR", "{k}n")
+                    for _ in range(50):
+                        c("COPY", "{k}long", "{k}copy", "REPLACE")
+                return c("EXEC")
+
+        expected = [reply for n in range(1, 7) for reply in [None, ["a", "b"], n] + [1] * 50]
+        self.assertEqual(self.same(program), expected)
+
     def test_watch_ignores_other_keys(self):
         def program(server):
             with contextlib.ExitStack() as stack:
@@ -164,13 +199,18 @@ class Pushes(Servers):
             self.assertEqual([c.read(), c.read()], [0, ["invalidate", ["empty"]]])
 
     def test_who_publishes_to_itself_hears_it_after_the_reply(self):
-        """As in Redis 7.2; 7.0 puts the message inside the reply."""
-        with Holdfast().connect(resp3=True) as c:
-            c.send("SUBSCRIBE", "own"), c.read()
-            c.send("EVAL", "return redis.call('publish', 'own', 'one')", 0)
-            self.assertEqual([c.read(), c.read()], [1, ["message", "own", "one"]])
-            c("MULTI"), c("PUBLISH", "own", "two"), c.send("EXEC")
-            self.assertEqual([c.read(), c.read()], [[1], ["message", "own", "two"]])
+        def program(server):
+            with server.connect(resp3=True) as c:
+                c.send("SUBSCRIBE", "own"), c.read()
+                c.send("EVAL", "return redis.call('publish', 'own', 'one')", 0)
+                seen = [c.read(), c.read()]
+                c("MULTI"), c("PUBLISH", "own", "two"), c.send("EXEC")
+                return seen + [c.read(), c.read()]
+
+        with self.servers[0].connect() as c:
+            # Redis 7.0 puts the message inside the reply.
+            seen = program(Holdfast()) if "redis_version:7.0." in c("INFO server") else self.same(program)
+        self.assertEqual(seen, [1, ["message", "own", "one"], [1], ["message", "own", "two"]])
 
 
 class Libraries(Servers):
