@@ -169,7 +169,7 @@ fn random_picks(args: &Args, ours: &Value, theirs: &Value) -> bool {
 fn same_encoding(ours: &Value, theirs: &Value) -> bool {
     match (ours.as_bytes(), theirs.as_bytes()) {
         (Some(b"listpack"), Some(b"quicklist" | b"hashtable")) => true,
-        // A string's form follows from its content here, not from how it was made.
+        // After BITOP, COPY and RENAME a string's form follows from its content here.
         (Some(b"int"), Some(b"embstr" | b"raw")) => true,
         (Some(b"embstr"), Some(b"raw")) => true,
         // SORT turns a small sorted set into a skip list there, for no reader's sake.
