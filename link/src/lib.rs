@@ -7,7 +7,8 @@
 //! | `replies` | What one thread gathers for all links |
 //! | `commit_queue` | Output that waits for the commit of a log entry |
 //! | `parcel`, `unasked` | Buffers, messages that several links share, and their accounting |
-//! | `subscribers` | What the workers have subscribed to |
+//! | `subscribers`, `delivery` | What the workers have subscribed to, and the messages for them |
+//! | `names` | Replies that list channels or keys |
 //!
 //! What is read from a link is the node's matter (`node/src/server/link.rs`). The frames are in `proto`.
 //!
@@ -16,6 +17,8 @@
 #![forbid(unsafe_code)]
 
 mod commit_queue;
+mod delivery;
+mod names;
 mod output;
 mod parcel;
 mod replies;
@@ -24,10 +27,9 @@ mod subscribers;
 mod unasked;
 
 pub use commit_queue::{CommitQueue, Ticket};
+pub use delivery::Delivery;
+pub use names::encode_names;
 pub use output::{Link, LinkTable, empty};
-pub use parcel::SharedMessage;
-pub use replies::{
-    Replies, TOO_LONG, abandon_answer, begin_answer, finish_answer, not_primary_payload,
-};
+pub use replies::{Replies, abandon_answer, begin_answer, finish_answer, not_primary_payload};
 pub use subscribers::Subscribers;
 pub use unasked::Unasked;

@@ -13,11 +13,11 @@ const RESERVED_BYTES_MIN: usize = 256 << 10;
 
 /// The frame of a message for several links.
 #[derive(Clone)]
-pub struct SharedMessage(Arc<(Vec<u8>, Charge)>);
+pub(crate) struct SharedMessage(Arc<(Vec<u8>, Charge)>);
 
 impl SharedMessage {
     /// What it takes in each link.
-    pub const PLACE_BYTES: usize = size_of::<(usize, Self)>();
+    pub(crate) const PLACE_BYTES: usize = size_of::<(usize, Self)>();
 
     pub(crate) fn new(ledger: &Arc<Ledger>, frame: Vec<u8>) -> Self {
         let charge = Charge::of_shared(ledger, frame.capacity() + size_of::<(Vec<u8>, Charge)>());

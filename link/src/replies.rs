@@ -204,12 +204,12 @@ impl Replies {
     }
 
     /// For [`Self::send_shared`].
-    pub fn share(&self, frame: Vec<u8>) -> SharedMessage {
+    pub(crate) fn share(&self, frame: Vec<u8>) -> SharedMessage {
         SharedMessage::new(&self.ledger, frame)
     }
 
     /// Appends a message to a worker's output without a copy.
-    pub fn send_shared(&mut self, worker: WorkerId, message: &SharedMessage) {
+    pub(crate) fn send_shared(&mut self, worker: WorkerId, message: &SharedMessage) {
         let is_holding = self.is_holding;
         if let Some((link, parcel, _)) = self.gathered(worker).map(|out| out.open(is_holding)) {
             parcel.share(&link.ledger, message);
@@ -225,7 +225,7 @@ impl Replies {
     /// Whether so many more bytes may be held for these receivers. Links that are far behind one of them are closed for that:
     /// their slowness is not to cost it its messages.
     #[inline]
-    pub fn make_room(
+    pub(crate) fn make_room(
         &mut self,
         bytes: usize,
         bytes_max: usize,
@@ -249,7 +249,7 @@ impl Replies {
     }
 
     /// Closes the link that has most to write of what is unasked.
-    pub fn close_slowest(&self) {
+    pub(crate) fn close_slowest(&self) {
         let backlogs = self.outputs.iter().map(|out| (out.link.unasked_backlog(), &out.link));
         if let Some((1.., link)) = backlogs.max_by_key(|(bytes, _)| *bytes) {
             close_for_messages(link);
@@ -339,7 +339,7 @@ pub fn begin_answer(out: &mut Vec<u8>, tag: u64) -> usize {
 }
 
 /// In place of a reply that no frame holds.
-pub const TOO_LONG: &[u8] = b"-ERR the reply is too long\r\n";
+pub(crate) const TOO_LONG: &[u8] = b"-ERR the reply is too long\r\n";
 
 #[inline]
 pub fn finish_answer(out: &mut Vec<u8>, start: usize, mut status: AnswerStatus) {

@@ -2,12 +2,14 @@
 //! with the link. Nothing of this is replicated; every node knows every worker's subscriptions,
 //! so that a new primary delivers from its first moment on.
 
+use crate::names::encode_names;
 use holdfast_platform::names::prefixes_of;
 use holdfast_platform::sync::{lock, read, write};
 use holdfast_proto::frame::FrameError;
 use holdfast_proto::frame::push::{Registration, Topic};
 use holdfast_proto::glob;
 use holdfast_proto::ids::WorkerId;
+use holdfast_proto::resp::encode;
 use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -172,8 +174,39 @@ impl Subscribers {
         }
     }
 
+    /// The PUBSUB commands; `args` begins with the subcommand.
+    pub fn pubsub(&self, args: &[&[u8]], reply: &mut Vec<u8>) {
+        let subcommand = args[0].to_ascii_lowercase();
+        let sharded = subcommand.starts_with(b"shard");
+        match subcommand.as_slice() {
+            b"channels" | b"shardchannels" if args.len() <= 2 => {
+                match self.channels(sharded, args.get(1).copied()) {
+                    Some(names) => encode_names(reply, &names),
+                    None => encode::error(reply, glob::TOO_SLOW),
+                }
+            }
+            b"numsub" | b"shardnumsub" => {
+                encode::array(reply, 2 * (args.len() - 1));
+                for channel in &args[1..] {
+                    encode::bulk(reply, channel);
+                    encode::integer(reply, self.count(sharded, channel) as i64);
+                }
+            }
+            b"numpat" if args.len() == 1 => {
+                encode::integer(reply, self.names(Topic::Pattern) as i64);
+            }
+            _ => {
+                let name = String::from_utf8_lossy(args[0]);
+                let text = format!(
+                    "ERR unknown subcommand or wrong number of arguments for '{name}'. Try PUBSUB HELP."
+                );
+                encode::error(reply, &text);
+            }
+        }
+    }
+
     /// PUBSUB CHANNELS and SHARDCHANNELS; `None` if the pattern takes too long.
-    pub fn channels(&self, sharded: bool, pattern: Option<&[u8]>) -> Option<Vec<Box<[u8]>>> {
+    fn channels(&self, sharded: bool, pattern: Option<&[u8]>) -> Option<Vec<Box<[u8]>>> {
         let topic = if sharded { Topic::ShardChannel } else { Topic::Channel };
         let (table, search) = (read(&self.table), glob::Search::of_names());
         let names = table.names[topic as usize]
@@ -185,7 +218,7 @@ impl Subscribers {
     }
 
     /// Clients subscribed to a channel, patterns apart (PUBSUB NUMSUB).
-    pub fn count(&self, sharded: bool, channel: &[u8]) -> u64 {
+    fn count(&self, sharded: bool, channel: &[u8]) -> u64 {
         let topic = if sharded { Topic::ShardChannel } else { Topic::Channel };
         let table = read(&self.table);
         let receivers = table.names[topic as usize].get(channel);

@@ -23,7 +23,7 @@
 //! | module | job |
 //! | --- | --- |
 //! | `hosting` | decides which replicas run here |
-//! | `storage` | the data directory: checkpoints, crash markers, damaged logs |
+//! | `storage` | the data directory: checkpoints, crash markers, data of former replicas |
 //! | `shared` | what the threads tell and show each other |
 //! | `raft` | the consensus loops |
 //! | `shard` | a replica's executor: primary, follower, repair, checkpoints |

@@ -13,10 +13,10 @@
 //! They are sent as reads and answered by the primary.
 
 use crate::shard::Executor;
-use crate::shard::resp::{args_of, encode_names};
+use crate::shard::resp::args_of;
 use crate::shared::messages::{ProgressQuestion, ToConsensus};
 use crate::shared::replica::Follower;
-use holdfast_link::{begin_answer, finish_answer};
+use holdfast_link::{begin_answer, encode_names, finish_answer};
 use holdfast_memory::growth_bytes_max;
 use holdfast_platform::sync::lock;
 use holdfast_platform::usage::Usage;
@@ -133,7 +133,7 @@ impl Executor {
             }
             NodeCommand::Pubsub(args) => {
                 let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
-                crate::shard::notifier::pubsub(&self.node.links.subscribers, &args, &mut reply);
+                self.node.links.subscribers.pubsub(&args, &mut reply);
             }
             NodeCommand::CountKeysInSlot(slot) => {
                 encode::integer(&mut reply, self.engine.count_keys_in_slot(0, *slot) as i64);

@@ -53,7 +53,7 @@ impl Server for Node {
     }
 
     fn pubsub(&self, args: &[&[u8]], out: &mut Vec<u8>) {
-        crate::shard::notifier::pubsub(self.subscribers(), args, out);
+        self.subscribers().pubsub(args, out);
     }
 
     fn slowlog(&self, args: &[&[u8]], out: &mut Vec<u8>) {
