@@ -186,10 +186,16 @@ class Pushes(Servers):
 
     def test_no_message_overtakes_the_confirmation_behind_a_script(self):
         with Holdfast().connect() as c, Holdfast().connect() as other:
-            c.send("EVAL", "while true do end", 1, "{a}"), c.send("SUBSCRIBE", "{b}")
-            until(lambda: other("PUBLISH", "{b}", "first") == 1)
-            other("PUBLISH", "{b}", "second")
-            until(lambda: other("SCRIPT", "KILL") == "OK")
+            script = "while ARGV[1] do end"
+            # A proxy sends nothing behind a script until that has kept to its shard a number of times.
+            for _ in range(100):
+                c("EVAL", script, 1, "{a}")
+            c.send("EVAL", script, 1, "{a}", "endless"), c.send("SUBSCRIBE", "{b}")
+            try:
+                until(lambda: other("PUBLISH", "{b}", "first") == 1)
+                other("PUBLISH", "{b}", "second")
+            finally:
+                until(lambda: other("SCRIPT", "KILL") == "OK")
             self.assertEqual([c.read()[:3], c.read()[0], c.read()[0]], ["ERR", "subscribe", "message"])
 
     def test_a_key_that_is_read_and_then_written_is_invalidated(self):
