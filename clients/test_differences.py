@@ -51,6 +51,12 @@ class Servers(unittest.TestCase):
         self.assertEqual(*results)
         return results[0]
 
+    def same_since_7_2(self, program):
+        """The same where Redis 7.0, which Debian has, differs: beside that one only Holdfast is asked."""
+        with self.servers[0].connect() as connection:
+            is_old = "redis_version:7.0." in connection("INFO server")
+        return program(Holdfast()) if is_old else self.same(program)
+
 
 class Messages(Servers):
     def test_whoever_is_counted_gets_the_message(self):

@@ -172,7 +172,7 @@ class Pushes(Servers):
                 writer("FUNCTION", "DELETE", "reader")
             return seen
 
-        self.assertEqual(self.same(program), [[["invalidate", ["{k}read"]]]] * 3)
+        self.assertEqual(self.same_since_7_2(program), [[["invalidate", ["{k}read"]]]] * 3)
 
     def test_what_is_read_last_stays_tracked(self):
         cases = [("NOLOOP", ("EVAL", "redis.call('del', KEYS[1]) return redis.call('exists', KEYS[1])", 1, "s")),
@@ -213,10 +213,7 @@ class Pushes(Servers):
                 c("MULTI"), c("PUBLISH", "own", "two"), c.send("EXEC")
                 return seen + [c.read(), c.read()]
 
-        with self.servers[0].connect() as c:
-            # Redis 7.0 puts the message inside the reply.
-            seen = program(Holdfast()) if "redis_version:7.0." in c("INFO server") else self.same(program)
-        self.assertEqual(seen, [1, ["message", "own", "one"], [1], ["message", "own", "two"]])
+        self.assertEqual(self.same_since_7_2(program), [1, ["message", "own", "one"], [1], ["message", "own", "two"]])
 
 
 class Libraries(Servers):
