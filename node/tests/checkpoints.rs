@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)] // Helpers outside of test functions.
 
 use crate::common::{Client, Cluster, SECRET, wait_until};
+use holdfast_proto::frame::{AnswerStatus, Response};
 use holdfast_proto::v1;
 use holdfast_proto::v1::PersistenceMode;
 use std::time::Duration;
@@ -114,6 +115,46 @@ fn a_learner_that_was_replaced_gets_no_vote_from_a_late_order() {
         change(&cluster, 1, vec![198], vec![], vec![101]).reason.contains("not in the topology")
     });
     assert!(!change(&cluster, 1, vec![198], vec![], vec![]).done);
+}
+
+/// Each of the scripts would hold the shard for five minutes.
+#[test]
+fn endless_scripts_do_not_keep_a_shard_from_replacing_a_lost_replica() {
+    let mut cluster = Cluster::start_with_spares(4, 1, 1, PersistenceMode::AofEverysec);
+    cluster.change_topology(|topology| topology.spec.as_mut().unwrap().replicas = 3);
+    let topology = cluster.topology.clone();
+    let mut client = Client::new(&topology, 1, 1);
+    client.write(&[b"SET", b"k", b"v"]);
+    let primary = client.primary();
+    let mut begin_script = || {
+        let mut frame = bytes::BytesMut::new();
+        client.next_write(b"k", &[b"EVAL", b"while true do end", b"1", b"k"]).encode(&mut frame);
+        client.link.as_mut().unwrap().send_bytes(&frame).unwrap();
+    };
+    begin_script();
+    let lost = (1..=3).find(|id| *id != primary).unwrap();
+    cluster.kill(lost);
+    let role = v1::ReplicaRole::Learner.into();
+    let learner = v1::ReplicaInfo { raft_id: 104, node: 4, role, ..Default::default() };
+    cluster.change_topology(|topology| topology.shards[0].replicas.push(learner));
+    let limit = Duration::from_secs(60);
+    wait_until("the learner is added", limit, || {
+        change(&cluster, primary, vec![], vec![104], vec![]).done
+    });
+    begin_script();
+    wait_until("it has a state", limit, || cluster.log(4).contains("checkpoint loaded"));
+    begin_script();
+    wait_until("it votes", limit, || {
+        change(&cluster, primary, vec![104], vec![], vec![100 + lost]).done
+    });
+    let link = client.link.as_mut().unwrap();
+    let error = std::iter::repeat_with(|| link.receive(limit).unwrap()).find_map(|it| match it {
+        Response::Answer { status: AnswerStatus::Reply, payload, .. } => Some(payload),
+        _ => None,
+    });
+    assert!(
+        error.unwrap().starts_with(b"-ERR Script stopped: its shard has to replace a replica.")
+    );
 }
 
 /// Backups and the archive ask how far the log is committed; the answer needs no lease.

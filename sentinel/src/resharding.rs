@@ -70,7 +70,7 @@ async fn survey(
             Err(_) if Instant::now() < deadline => tokio::time::sleep(ASK_EVERY).await,
             Err(shard) => {
                 return Err(format!(
-                    "no primary of shard {shard:#} answers: see `holdfast status`"
+                    "no primary of shard {shard:#} answers: it is down, or busy with a script; see `holdfast status`"
                 ));
             }
         }

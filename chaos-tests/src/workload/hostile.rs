@@ -65,11 +65,12 @@ fn greedy() -> Vec<Words> {
     ]
 }
 
-/// Deep values.
+/// Deep values and calls.
 fn nested() -> Vec<Words> {
     vec![
         script("local t = {} for i = 1, 1e5 do t = {t} end return t"),
-        script("local function f(...) return f(1, ...) end return f()"),
+        // Not a tail call, which would never overflow the stack and so never end.
+        script("local function f() return 1 + f() end return f()"),
     ]
 }
 

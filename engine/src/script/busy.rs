@@ -33,6 +33,7 @@ pub(super) enum Reason {
     User,
     Time,
     NodeMemory,
+    Replacement,
 }
 
 /// What became of the wish to end a script.
@@ -70,6 +71,11 @@ impl BusyScript {
     /// The same, because the process is about to run out of memory.
     pub fn stop_for_memory(&self, run: u32) {
         self.stop(run, Reason::NodeMemory);
+    }
+
+    /// The same, because the shard needs its executor to replace a lost replica.
+    pub fn stop_for_replacement(&self, run: u32) {
+        self.stop(run, Reason::Replacement);
     }
 
     fn stop(&self, run: u32, reason: Reason) {
@@ -113,7 +119,7 @@ impl BusyScript {
 
     /// Of a script that was killed.
     pub(super) fn reason(&self) -> Reason {
-        [Reason::User, Reason::Time, Reason::NodeMemory]
+        [Reason::User, Reason::Time, Reason::NodeMemory, Reason::Replacement]
             [usize::from(self.reason.load(Ordering::Relaxed))]
     }
 

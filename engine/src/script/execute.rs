@@ -186,6 +186,7 @@ fn describe(
         Cause::Stopped(Stop::Killed | Stop::Deadline) => match busy.map(BusyScript::reason) {
             Some(Reason::Time) => "ERR Script stopped: it has run for longer than script-time-max.",
             Some(Reason::NodeMemory) => "OOM Script stopped: its node is running out of memory.",
+            Some(Reason::Replacement) => "ERR Script stopped: its shard has to replace a replica.",
             _ if is_function => "ERR Script killed by user with FUNCTION KILL.",
             _ => "ERR Script killed by user with SCRIPT KILL.",
         }

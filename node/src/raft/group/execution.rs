@@ -2,7 +2,8 @@
 //! turn that into an entry, and proposes the entry.
 //!
 //! The executor is told the entry's index beforehand. So nothing else may be proposed while it has a batch, and
-//! requests of the sentinels that would do so wait.
+//! requests of the sentinels that would do so wait. Most give up soon. But the replacement of a lost replica must not
+//! depend on a client's scripts: its membership changes keep their turn, and a script that holds it up is stopped.
 
 use super::disk_space::is_long;
 use super::{Group, Shell};
@@ -10,7 +11,7 @@ use crate::hosting;
 use crate::shared::messages::{HostEvent, OrderAsker, RepairMessage, Requests, ToExecutor};
 use crate::shared::records::{InternalRecord, Reservations, answer_chunk, without_commands};
 use bytes::Bytes;
-use holdfast_consensus::ProposeError;
+use holdfast_consensus::{PeerProgress, ProposeError};
 use holdfast_engine::BusyScript;
 use holdfast_link::Ticket;
 use holdfast_platform::faults::{self, Point};
@@ -45,6 +46,8 @@ pub(super) struct Executing {
     orders: Vec<(Duration, Order, OrderAsker)>,
     /// The script that runs, and since when.
     script: Option<(u32, Duration)>,
+    /// Since when the shard has had fewer live voters than planned, while the executor has had a batch.
+    degraded_since: Option<Duration>,
     /// See [`Requests::disk_bytes`]; found out once in a tick.
     disk_bytes: Option<u64>,
 }
@@ -199,7 +202,12 @@ impl Group {
     /// In each tick.
     pub(super) fn look_at_execution(&mut self, now: Duration, shell: &Shell) {
         self.executing.disk_bytes = None;
-        let is_late = |(since, ..): &mut (Duration, _, _)| now >= *since + ORDER_WAIT_MAX;
+        let is_degraded = self.executing.has_batch() && self.is_degraded(shell);
+        self.executing.degraded_since =
+            is_degraded.then(|| self.executing.degraded_since.unwrap_or(now));
+        let is_late = |(since, order, _): &mut (Duration, _, _)| {
+            now >= *since + ORDER_WAIT_MAX && !(is_degraded && changes_members(order))
+        };
         let late: Vec<_> = self.executing.orders.extract_if(.., is_late).collect();
         for (_, order, asker) in late {
             match order {
@@ -230,7 +238,26 @@ impl Group {
             shared.execution.script.time_out(run);
         } else if exhausts_memory(shared.execution.transient.bytes()) {
             shared.execution.script.stop_for_memory(run);
+        } else if self.delays_replacement(now, since) {
+            shared.execution.script.stop_for_replacement(run);
         }
+    }
+
+    /// It is also true for a moment after each check of the quorum, which clears `active`.
+    fn is_degraded(&self, shell: &Shell) -> bool {
+        let is_live = |peer: &&PeerProgress| {
+            peer.voter && peer.active && !self.absent.contains(&peer.raft_id)
+        };
+        self.leads && self.replica.progress().iter().filter(is_live).count() < shell.replicas
+    }
+
+    /// Whether the script that has run since then keeps a degraded shard from its next membership change, or from making
+    /// the checkpoint for a learner.
+    fn delays_replacement(&self, now: Duration, script_since: Duration) -> bool {
+        let Executing { degraded_since, orders, .. } = &self.executing;
+        degraded_since.is_some_and(|since| now >= since.max(script_since) + BUSY_AFTER)
+            && (orders.iter().any(|(_, order, _)| changes_members(order))
+                || !self.replica.membership().learners.is_empty())
     }
 
     /// After the executor has aborted a script: the state is of no use until another primary has repaired it.
@@ -348,6 +375,10 @@ impl Group {
         }
         None
     }
+}
+
+fn changes_members(order: &Order) -> bool {
+    matches!(order, Order::ChangeMembership(_))
 }
 
 /// Whether a script that has taken so much is to be stopped before the system kills the process. Each script has a limit,
