@@ -50,6 +50,7 @@ async fn work(options: &RunOptions, cluster: Arc<dyn Subject>) -> anyhow::Result
     let epoch_unix_ms = SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis() as i64;
     let mut work = options.workload.clone();
     work.scripts = runs_scripts(cluster.as_ref()).await?;
+    work.across_shards = spans_shards(cluster.as_ref()).await?;
     let workload = Workload::start(cluster.clone(), work, epoch);
     tokio::time::sleep(Duration::from_secs(1)).await;
     let nemesis = Nemesis::start(cluster.clone(), options.plan.clone(), epoch)?;
@@ -181,6 +182,14 @@ pub(crate) fn limits(options: &RunOptions) -> Limits {
     let off = if turns_clocks { options.plan.clock_offset_ms } else { 0 };
 
     Limits { expiry_slack: EXPIRY_SLACK + Duration::from_millis(off), ..Limits::default() }
+}
+
+/// Whether one command may write with keys of many slots. Older builds answer `CROSSSLOT`.
+async fn spans_shards(endpoint: &dyn Endpoint) -> anyhow::Result<bool> {
+    let (mut connection, _) = endpoint.connect(0).await?;
+    let keys = (0..32).map(|at| format!("probe:{at}"));
+    let command: Vec<String> = std::iter::once("SUNIONSTORE".to_owned()).chain(keys).collect();
+    Ok(connection.call(&command).await?.as_integer() == Some(0))
 }
 
 /// Whether EVAL works.

@@ -9,8 +9,8 @@
 //!
 //! | field | meaning |
 //! | --- | --- |
-//! | `model` | what kind of object `key` is: `register`, `counter`, `list`, `set`, `hash`, `expiring`, `queue`, `transactions` |
-//! | `key` | the object; for `transactions` the group of keys that are used together |
+//! | `model` | what kind of object `key` is: `register`, `counter`, `list`, `set`, `hash`, `expiring`, `queue`, `transactions`, `bank` |
+//! | `key` | the object; for `transactions` and `bank` the group of keys that are used together |
 //! | `client` | who asked; a client has one operation at a time unless it pipelines |
 //! | `start` | when the request was about to be sent, ns since any fixed instant |
 //! | `end` | when the reply had been read; `null` if there was none that says what happened |
@@ -23,6 +23,9 @@ use std::sync::Arc;
 
 /// `end` of an operation whose outcome nobody knows.
 pub const NEVER: u64 = u64::MAX;
+
+/// Of a bank.
+pub const ACCOUNTS: u32 = 5;
 
 /// What an object is, hence which calls it has and what they may answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
@@ -44,6 +47,8 @@ pub enum Model {
     Queue,
     /// `transaction` over several lists. Appended values are unique per list.
     Transactions,
+    /// `transfer`, `balances`. Its accounts begin at 0.
+    Bank,
 }
 
 /// What was asked.
@@ -88,10 +93,14 @@ pub enum Call {
     Pop,
     /// Appends and reads, atomically and in this order. Answers each read's list.
     Transaction { steps: Vec<Step> },
+    /// Moves an amount between two accounts. Answers done.
+    Transfer { from: u32, to: u32, amount: i64 },
+    /// Answers the list of all balances.
+    Balances,
 }
 
 /// One step of a transaction: appends `append` to list `key`, or reads it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Step {
     pub key: u32,
     #[serde(default, skip_serializing_if = "Option::is_none")]

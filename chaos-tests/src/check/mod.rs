@@ -5,6 +5,7 @@
 //! (linearizability composes) and on all cores. What the checkers cannot decide within their limits
 //! counts as a fault: a run passes only if it was shown to be correct.
 
+mod bank;
 mod counts;
 pub mod history;
 mod models;
@@ -240,6 +241,7 @@ fn check_object(
         }
         Model::Queue => counts::queue(key, operations, faults),
         Model::Transactions => serial::check(key, operations, faults),
+        Model::Bank => bank::check(key, operations, faults),
     }
 }
 
@@ -288,10 +290,14 @@ fn is_well_formed(model: Model, operation: &Operation) -> bool {
         Call::SetExpiring { .. } | Call::Lock { .. } => model == Model::Expiring,
         Call::Push { .. } | Call::Pop => model == Model::Queue,
         Call::Transaction { .. } => model == Model::Transactions,
+        Call::Transfer { .. } | Call::Balances => model == Model::Bank,
     };
     let fits_call = operation.reply().is_none_or(|reply| match (&operation.call, reply) {
         (Call::Get | Call::GetField { .. } | Call::Pop, Reply::Value(_))
-        | (Call::Set { .. } | Call::SetExpiring { .. } | Call::Push { .. }, Reply::Done)
+        | (
+            Call::Set { .. } | Call::SetExpiring { .. } | Call::Push { .. } | Call::Transfer { .. },
+            Reply::Done,
+        )
         | (Call::Cas { .. } | Call::HasMember { .. } | Call::Lock { .. }, Reply::Did(_))
         | (
             Call::Add { .. }
@@ -302,7 +308,7 @@ fn is_well_formed(model: Model, operation: &Operation) -> bool {
             | Call::DeleteField { .. },
             Reply::Number(_),
         )
-        | (Call::ReadList | Call::Members, Reply::List(_))
+        | (Call::ReadList | Call::Members | Call::Balances, Reply::List(_))
         | (Call::Fields, Reply::Pairs(_)) => true,
         (Call::Transaction { steps }, Reply::Lists(lists)) => {
             steps.len() == lists.len()

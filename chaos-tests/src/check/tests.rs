@@ -36,6 +36,26 @@ fn bad(operations: &[Operation], kind: Kind) -> Verdict {
     verdict
 }
 
+#[test]
+fn balances_add_up_and_follow_from_the_transfers() {
+    let call = || Call::Transfer { from: 0, to: 1, amount: 7 };
+    let transfer = || op(Model::Bank, 1, (10, 20), call(), Reply::Done);
+    let read = |times, balances: [i64; 2]| {
+        op(Model::Bank, 2, times, Call::Balances, Reply::List(balances.into()))
+    };
+    good(&[transfer(), read((12, 14), [0, 0]), read((16, 18), [-7, 7]), read((30, 40), [-7, 7])]);
+    good(&[unknown(Model::Bank, 1, 10, call()), read((30, 40), [0, 0]), read((50, 60), [-7, 7])]);
+    for (transfer, times, balances) in [
+        (transfer(), (12, 18), [-7, 0]),
+        (transfer(), (30, 40), [0, 0]),
+        (transfer(), (30, 40), [-14, 14]),
+        (transfer(), (0, 5), [-7, 7]),
+        (failed(transfer()), (30, 40), [-7, 7]),
+    ] {
+        bad(&[transfer, read(times, balances)], Kind::NotLinearizable);
+    }
+}
+
 mod registers {
     use super::*;
 

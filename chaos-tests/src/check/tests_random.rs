@@ -71,7 +71,10 @@ impl World {
                 };
                 Reply::Lists(steps.iter().map(step).collect())
             }
-            Call::SetExpiring { .. } | Call::Lock { .. } => unreachable!("not generated here"),
+            Call::SetExpiring { .. }
+            | Call::Lock { .. }
+            | Call::Transfer { .. }
+            | Call::Balances => unreachable!("not generated here"),
         }
     }
 }
@@ -143,7 +146,7 @@ fn random_call(model: Model, unique: i64, random: &mut Random) -> Call {
             let count = 1 + random.below(3);
             Call::Transaction { steps: (0..count).map(|at| step(at, random)).collect() }
         }
-        (Model::Expiring, _) => unreachable!("not generated here"),
+        (Model::Expiring | Model::Bank, _) => unreachable!("not generated here"),
     }
 }
 

@@ -56,6 +56,9 @@ pub struct SimArgs {
     /// The same under co-location rules, which are set under load.
     #[arg(long, group = "kind")]
     rules: bool,
+    /// Most commands have keys on several shards, and their proxies fail between the rounds.
+    #[arg(long, group = "kind")]
+    transactions: bool,
     /// Machines lose power while the voters of a shard change.
     #[arg(long, group = "kind")]
     regroup: bool,
@@ -111,6 +114,7 @@ fn kind(args: &SimArgs) -> PlanKind {
         (args.moves, PlanKind::Moves),
         (args.reshard, PlanKind::Reshard),
         (args.rules, PlanKind::Rules),
+        (args.transactions, PlanKind::Transactions),
         (args.regroup, PlanKind::Regroup),
         (args.medley, PlanKind::Medley),
         (args.upgrade, PlanKind::Upgrade),

@@ -1,5 +1,6 @@
 //! Clients that speak RESP to the proxies, and what they asked and were told.
 
+mod across;
 mod snapshots;
 mod verdict;
 
@@ -15,6 +16,7 @@ use holdfast_proto::slot::Slot;
 use holdfast_proxy::core::ClientKey;
 use holdfast_sentinel::core::metadata::shards::even_slots;
 
+use self::across::Across;
 use super::links::Seat;
 use super::messages::{Channel, Listeners};
 use super::plan::Plan;
@@ -53,6 +55,7 @@ pub(crate) enum Ask {
     Take(Key),
     Members(Key),
     Publish(Channel, u64),
+    Across(Across),
 }
 
 /// How often a client sends a stream instead of what it then waits for.
@@ -132,6 +135,7 @@ impl Ask {
             Self::Add(key, member) => vec![words(&["SADD", &key.name(), &member.to_string()])],
             Self::Take(key) => vec![words(&["SPOP", &key.name()])],
             Self::Members(key) => vec![words(&["SMEMBERS", &key.name()])],
+            Self::Across(ask) => ask.commands(),
             Self::Publish(channel, token) => {
                 let publish = words(&["PUBLISH", &channel.name(), &token.to_string()]);
                 if channel.logged {
@@ -145,10 +149,10 @@ impl Ask {
 }
 
 impl Ask {
-    /// Whose shard it is about; `None`: a message.
+    /// Whose shard it is about; `None`: a message, or of several shards.
     fn tag(&self) -> Option<u64> {
         let key = match self {
-            Self::Publish(..) => return None,
+            Self::Publish(..) | Self::Across(_) => return None,
             Self::PushBoth([key, _], _)
             | Self::Push(key, _)
             | Self::Range(key)
@@ -196,6 +200,10 @@ pub(crate) struct Op {
     returned: Duration,
     /// Its proxy has answered that the outcome is unknown. What it had sent may still be on its way.
     given_up: bool,
+    /// Its answer says no more than that it was executed.
+    is_executed: bool,
+    /// One of its commands was answered with an error.
+    has_error: bool,
     outcome: Outcome,
     /// Answers still to come.
     answers: usize,
@@ -207,6 +215,8 @@ struct Client {
     session: u64,
     place: Option<(Seat, ClientKey)>,
     pending: VecDeque<usize>,
+    /// What follows from the last answer on this connection.
+    sequel: Option<Across>,
     input: BytesMut,
     request_arrives: Duration,
     reply_arrives: Duration,
@@ -232,6 +242,8 @@ pub(crate) struct Clients {
     deadly: u64,
     /// `None`: any slot may be on any shard.
     shards: Option<u32>,
+    /// See [`Plan::across_percent`]; 0 if there is only ever one shard.
+    across_percent: u64,
 }
 
 /// Broken promises found in a history.
@@ -251,6 +263,7 @@ impl Clients {
             session: 0,
             place: None,
             pending: VecDeque::new(),
+            sequel: None,
             input: BytesMut::new(),
             request_arrives: Duration::ZERO,
             reply_arrives: Duration::ZERO,
@@ -268,6 +281,11 @@ impl Clients {
             publishing: plan.listeners > 0,
             deadly: 0,
             shards: plan.ambush_percent.is_none().then_some(plan.shards),
+            across_percent: if plan.shards > 1 || plan.ambush_percent.is_some() {
+                plan.across_percent
+            } else {
+                0
+            },
         }
     }
 
@@ -292,7 +310,7 @@ impl Clients {
     pub(crate) fn disconnected(&mut self, client: usize, now: Duration) {
         self.listeners.end(client, now);
         let state = &mut self.clients[client];
-        state.place = None;
+        (state.place, state.sequel) = (None, None);
         state.session += 1;
         for op in state.pending.drain(..) {
             self.ops[op].outcome = Outcome::Unknown;
@@ -345,6 +363,12 @@ impl Clients {
                 Some(_) => Ask::Count(counter),
                 None => Ask::CountBoth([counter, Key::Counter(rng.below(TAGS))]),
             }];
+        }
+        if self.across_percent > 0 && self.deadly == 0 && rng.chance(self.across_percent) {
+            return Across::draw_some(rng, &mut self.next_token)
+                .into_iter()
+                .map(Ask::Across)
+                .collect();
         }
         if self.shards.is_none() && rng.chance(2 * STREAM_PERCENT) {
             // Its slot may move between the write and one of the reads.
@@ -488,17 +512,22 @@ impl World {
         if !self.clients.clients[client].pending.is_empty() {
             return;
         }
-        let scan = self.clients.scanning && client == 0;
+        let sequel = self.clients.clients[client].sequel.take();
+        let scan = self.clients.scanning && client == 0 && sequel.is_none();
         if scan {
             let done = self.clients.waiting().is_none();
             if done {
                 return;
             }
-        } else if self.now >= self.clients.stop_at {
+        } else if self.now >= self.clients.stop_at && sequel.is_none() {
             return;
         }
         let asks = if scan {
-            [scan_asks(), last_messages(&mut self.clients)].concat()
+            let across = Across::scan().into_iter().filter(|_| self.clients.across_percent > 0);
+            [scan_asks(), across.map(Ask::Across).collect(), last_messages(&mut self.clients)]
+                .concat()
+        } else if let Some(sequel) = sequel {
+            vec![Ask::Across(sequel)]
         } else {
             self.clients.draw(client)
         };
@@ -527,6 +556,8 @@ impl World {
                 invoked: self.now,
                 returned: Duration::MAX,
                 given_up: false,
+                is_executed: false,
+                has_error: false,
                 outcome: Outcome::Waiting,
                 answers: commands.len(),
             });
@@ -581,6 +612,7 @@ impl World {
             };
             let known = &mut self.clients.ops[op];
             known.answers -= 1;
+            known.has_error |= value.is_error();
             if known.answers > 0 {
                 // Inside MULTI: the answer of EXEC says what came of it.
                 continue;
@@ -599,6 +631,11 @@ impl World {
             known.returned = now;
             known.outcome = classify(&value);
             known.given_up = known.outcome == Outcome::Unknown;
+            known.is_executed = is_reply_lost(&value);
+            if let Ask::Across(ask) = &known.ask {
+                state.sequel = ask.sequel((!known.has_error).then_some(&value));
+                self.totals.across += u64::from(!known.has_error);
+            }
             match &known.outcome {
                 Outcome::Done(_) => self.totals.answered += 1,
                 _ => self.totals.failed += 1,
@@ -630,6 +667,13 @@ impl World {
 /// How the answer to a record begins that was set aside.
 const SET_ASIDE: &[u8] = b"ERR This command was not executed";
 
+fn is_reply_lost(value: &Value) -> bool {
+    let Value::Error(text) = value else { return false };
+    let text = text.to_ascii_lowercase();
+    text.starts_with(b"err the command was executed, but")
+        || text.starts_with(b"err the transaction was executed, but")
+}
+
 fn is_outage(value: &Value) -> bool {
     let Value::Error(text) = value else { return false };
     let codes = [
@@ -647,6 +691,7 @@ fn is_outage(value: &Value) -> bool {
 fn classify(value: &Value) -> Outcome {
     match value {
         Value::Error(text) if text.starts_with(b"OUTCOMEUNKNOWN") => Outcome::Unknown,
+        lost if is_reply_lost(lost) => Outcome::Unknown,
         // EXECABORT: a command of the transaction was refused when it was queued.
         refused if is_outage(refused) => Outcome::Refused,
         other => Outcome::Done(other.clone()),
@@ -655,7 +700,7 @@ fn classify(value: &Value) -> Outcome {
 
 /// Whether an answer can be one to this request.
 fn fits(ask: &Ask, value: &Value) -> Result<(), &'static str> {
-    if is_outage(value) {
+    if is_outage(value) || is_reply_lost(value) {
         return Ok(());
     }
     let ok = match ask {
@@ -673,6 +718,7 @@ fn fits(ask: &Ask, value: &Value) -> Result<(), &'static str> {
             matches!(value, Value::Bulk(_) | Value::Null)
         }
         Ask::Set(..) | Ask::SetBoth(..) | Ask::SetFor(..) => value.is_ok(),
+        Ask::Across(ask) => ask.fits(value),
         Ask::PopWaiting(_) => matches!(value, Value::Array(_) | Value::NullArray | Value::Null),
     };
     if ok { Ok(()) } else { Err("not such an answer") }

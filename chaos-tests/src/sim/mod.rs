@@ -35,6 +35,7 @@ pub mod search;
 mod sentinels;
 #[cfg(test)]
 mod tests;
+mod transactions;
 mod uptime;
 mod world;
 

@@ -368,11 +368,13 @@ pub enum PlanKind {
     Upgrade,
     /// [`Plan::weeks`].
     Weeks,
+    /// [`Plan::transactions`].
+    Transactions,
 }
 
 impl PlanKind {
     /// All of them.
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 16] = [
         Self::Plain,
         Self::Staged,
         Self::Rush,
@@ -388,6 +390,7 @@ impl PlanKind {
         Self::Medley,
         Self::Upgrade,
         Self::Weeks,
+        Self::Transactions,
     ];
 
     /// What the seed stands for.
@@ -408,6 +411,7 @@ impl PlanKind {
             Self::Medley => Plan::medley(seed),
             Self::Upgrade => Plan::upgrade(seed),
             Self::Weeks => Plan::weeks(seed),
+            Self::Transactions => Plan::transactions(seed),
         };
         plan.lose_sentinels();
         plan
@@ -431,6 +435,7 @@ impl PlanKind {
             Self::Medley => " --medley",
             Self::Upgrade => " --upgrade",
             Self::Weeks => " --weeks",
+            Self::Transactions => " --transactions",
         }
     }
 }
@@ -451,6 +456,8 @@ pub struct Plan {
     pub readers: usize,
     /// Clients that subscribe and only listen.
     pub listeners: usize,
+    /// How many of the pipelines have keys on several shards, if there are several or slots move.
+    pub across_percent: u64,
     /// Nothing fails, everything is only slow: no shard may change its primary.
     pub starved: bool,
     /// Logs and checkpoints go to a store, and moments are restored from it at the end.
@@ -530,6 +537,7 @@ impl Plan {
             clients: 2 + rng.below(4) as usize,
             readers: 0,
             listeners: 0,
+            across_percent: 20,
             starved: false,
             archived: false,
             loops: 1,

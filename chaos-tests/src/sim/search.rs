@@ -150,12 +150,16 @@ impl Found {
             0 => String::new(),
             all => format!("{all} moments restored, "),
         };
+        let across = match totals.across {
+            0 => String::new(),
+            all => format!("{all} answered across shards, "),
+        };
         let messages = match totals.messages {
             0 => String::new(),
             all => format!("{all} messages to hear, {} lost, ", totals.messages_lost),
         };
         format!(
-            "{} seeds, {} failed; {} operations ({} answered, {} refused or unknown), {messages}{restored}{} entries, \
+            "{} seeds, {} failed; {} operations ({} answered, {} refused or unknown), {across}{messages}{restored}{} entries, \
              {} elections, {} checkpoints, {} states loaded, {} repairs, {} replicas replaced, \
              {} recoveries that lost {} entries; faults: {}; {:.0} \
              seeds/minute, {:.0} simulated hours per CPU hour",

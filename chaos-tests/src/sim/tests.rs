@@ -65,6 +65,13 @@ fn deposed_primaries_are_repaired() {
 }
 
 #[test]
+fn transactions_over_shards_keep_every_promise() {
+    let found = search(2, 6, 1, 3, None, |seed| PlanKind::Transactions.plan(seed));
+    assert_eq!(found.failures, [], "{}", found.summary());
+    assert!(found.totals.across > 500, "{}", found.summary());
+}
+
+#[test]
 fn replicas_that_are_repacked_keep_every_promise() {
     for kind in [PlanKind::Plain, PlanKind::Deadly] {
         let found = search(0, 2, 1, 3, None, |seed| kind.plan(seed).with_holes());

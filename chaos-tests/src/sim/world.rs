@@ -187,6 +187,8 @@ pub struct Totals {
     pub operations: u64,
     pub answered: u64,
     pub failed: u64,
+    /// Of the answered ones: those with keys of several tags, in a run with several shards.
+    pub across: u64,
     pub events: u64,
     pub elections: u64,
     pub entries: u64,
@@ -216,6 +218,7 @@ impl Totals {
         self.operations += other.operations;
         self.answered += other.answered;
         self.failed += other.failed;
+        self.across += other.across;
         self.events += other.events;
         self.elections += other.elections;
         self.entries += other.entries;
@@ -601,6 +604,10 @@ impl World {
         let stale_allowed = self.plan.clocks == super::plan::Clocks::Wild;
         self.clients.excuse(&self.oracle.losses);
         self.clients.verify(stale_allowed, &mut found);
+        // A loss of power that takes acknowledged writes may take a part of a transaction.
+        if self.oracle.losses.is_empty() {
+            self.clients.verify_across(stale_allowed, &mut found);
+        }
         let (messages, lost) = self.clients.verify_messages(&mut found);
         (self.totals.messages, self.totals.messages_lost) = (messages, lost);
         for (invariant, text) in found.0 {
@@ -624,6 +631,7 @@ impl World {
         let outside = || self.outside();
         let missing = self.clients.waiting().or_else(unconnected).or_else(unregistered);
         let missing = missing.or_else(outside).or_else(|| self.unequal());
+        let missing = missing.or_else(|| self.unfinished_transaction());
         missing.or_else(|| self.not_upgraded()).or_else(|| self.piled_up())
     }
 }

@@ -1,8 +1,8 @@
 //! One client: its connection, and the record of what it asked and got.
 
-use super::commands::{self, Words};
+use super::commands::{self, Way, Words};
 use super::{Incident, IncidentKind, LISTS_PER_GROUP, Object, Recording, Shared};
-use crate::check::history::{Call, Model, NEVER, Operation, Outcome, Reply, Step};
+use crate::check::history::{ACCOUNTS, Call, Model, NEVER, Operation, Outcome, Reply, Step};
 use crate::random::Random;
 use crate::target::ErrorMeaning;
 use holdfast_cli::client::{CallError, Connection};
@@ -220,7 +220,7 @@ impl Client {
 
     /// Operations on objects of every kind until it is time to stop.
     pub(super) async fn work_on_everything(mut self) -> Recording {
-        const MODELS: [Model; 7] = [
+        const MODELS: [Model; 8] = [
             Model::Register,
             Model::Counter,
             Model::List,
@@ -228,6 +228,7 @@ impl Client {
             Model::Hash,
             Model::Expiring,
             Model::Transactions,
+            Model::Bank,
         ];
         while self.connect().await && !self.shared.stopped() {
             let model = MODELS[self.random.below(MODELS.len() as u64) as usize];
@@ -235,6 +236,7 @@ impl Client {
             match model {
                 Model::Register => self.use_register(&object).await,
                 Model::Transactions => self.transact(&object).await,
+                Model::Bank => self.use_bank(&object).await,
                 _ => {
                     let call = self.choose(model);
                     self.ask(&object, call).await;
@@ -289,21 +291,45 @@ impl Client {
     async fn compare_and_set(&mut self, object: &Object, to: i64) {
         let key = object.key.to_string();
         let watch = vec!["WATCH".to_owned(), key.clone()];
-        let read = self.exchange(&[watch, commands::command(&key, &Call::Get)]).await;
+        let commands = [watch, commands::command(&key, &Call::Get)];
+        let Some(Reply::Value(from)) = self.read_watched(object, &commands, Call::Get).await else {
+            return;
+        };
+        let set = commands::command(&key, &Call::Set { value: to });
+        self.write_watched(object, vec![set], Call::Cas { from, to }, Reply::Did(true)).await;
+    }
+
+    /// Sends a `WATCH` and the read that `call` stands for. Returns its reply if both have succeeded.
+    async fn read_watched(
+        &mut self,
+        object: &Object,
+        commands: &[Words],
+        call: Call,
+    ) -> Option<Reply> {
+        let read = self.exchange(commands).await;
         let watched = read.answer(0).is_some_and(|(value, _)| value.is_ok());
         if let Some((Value::Error(text), _)) = read.answer(0) {
             let text = String::from_utf8_lossy(text).into_owned();
             self.incident(read.start, IncidentKind::ErrorReply, text);
         }
-        let seen = self.record(object, read.start, Call::Get, read.answer(1));
-        let Some(Reply::Value(from)) = seen else { return };
-        if !watched {
-            return;
+        let reply = self.record(object, read.start, call, read.answer(1)).filter(|_| watched);
+        if reply.is_none() {
+            // Or a watch that is left would abort the next transaction.
+            self.connection = None;
         }
-        let set = commands::command(&key, &Call::Set { value: to });
-        let commands = [vec!["MULTI".to_owned()], set, vec!["EXEC".to_owned()]];
+        reply
+    }
+
+    /// The transaction after a `WATCH`. It stands for `call`, which has this reply if it is executed.
+    async fn write_watched(
+        &mut self,
+        object: &Object,
+        writes: Vec<Words>,
+        call: Call,
+        reply: Reply,
+    ) {
+        let commands = commands::multi(writes);
         let mut write = Exchange { start: self.shared.now(), answers: Vec::new() };
-        let call = Call::Cas { from, to };
         // The watch is gone with its connection: to a library that is a conflict.
         if self.attempt(&commands, &mut write).await == Some(IncidentKind::Dismissed) {
             return self.record_outcome(
@@ -313,10 +339,9 @@ impl Client {
                 Outcome::Failed,
             );
         }
-        match write.answer(2) {
+        match write.answer(commands.len() - 1) {
             Some((Value::Array(_), end)) => {
-                let outcome = Outcome::Ok(Reply::Did(true));
-                self.record_outcome(object, (write.start, end), call, outcome);
+                self.record_outcome(object, (write.start, end), call, Outcome::Ok(reply));
             }
             // A watch may fail for a neighbour's sake, so that this tells nothing about the value.
             Some((value, end)) if value.is_null() => {
@@ -335,13 +360,54 @@ impl Client {
             let append = self.random.chance(1, 2).then(|| self.shared.token());
             steps.push(Step { key: self.random.below(LISTS_PER_GROUP) as u32, append });
         }
-        if self.scripts && self.random.chance(1, 2) {
-            self.ask(object, Call::Transaction { steps }).await;
-            return;
+        let way = self.some_way();
+        self.ask_atomically(object, Call::Transaction { steps }, way).await;
+    }
+
+    fn some_way(&mut self) -> Way {
+        match self.random.below(4) {
+            0 if self.scripts && self.shared.options.across_shards => Way::Undeclared,
+            0 | 1 if self.scripts => Way::Script,
+            _ => Way::Multi,
         }
-        let multi = commands::multi(&object.key, &steps);
-        let exchange = self.exchange(&multi).await;
-        let call = Call::Transaction { steps };
-        self.record(object, exchange.start, call, exchange.answer(multi.len() - 1));
+    }
+
+    async fn ask_atomically(&mut self, object: &Object, call: Call, way: Way) {
+        let commands =
+            commands::atomically(&call, way, |at| commands::key_of_group(&object.key, at));
+        let exchange = self.exchange(&commands).await;
+        self.record(object, exchange.start, call, exchange.answer(commands.len() - 1));
+    }
+
+    async fn use_bank(&mut self, object: &Object) {
+        let from = self.random.below(ACCOUNTS.into()) as u32;
+        let to = (from + 1 + self.random.below(u64::from(ACCOUNTS) - 1) as u32) % ACCOUNTS;
+        let (amount, way) = (self.random.between(1, 99) as i64, self.some_way());
+        match self.random.below(10) {
+            0..2 => self.ask_atomically(object, Call::Balances, Way::Command).await,
+            2..4 => self.ask_atomically(object, Call::Balances, way).await,
+            4..6 => self.transfer_watched(object, [from, to], amount).await,
+            _ => self.ask_atomically(object, Call::Transfer { from, to, amount }, way).await,
+        }
+    }
+
+    /// Sets the two balances that follow from those that were read, unless they have changed since.
+    async fn transfer_watched(&mut self, object: &Object, [from, to]: [u32; 2], amount: i64) {
+        let key = |account| commands::key_of_group(&object.key, account);
+        let mut commands = commands::atomically(&Call::Balances, Way::Command, key);
+        commands.insert(0, vec!["WATCH".to_owned(), key(from), key(to)]);
+        let Some(Reply::List(balances)) =
+            self.read_watched(object, &commands, Call::Balances).await
+        else {
+            return;
+        };
+        let set = |account: u32, change: i64| {
+            commands::command(
+                &key(account),
+                &Call::Set { value: balances[account as usize] + change },
+            )
+        };
+        let writes = vec![set(from, -amount), set(to, amount)];
+        self.write_watched(object, writes, Call::Transfer { from, to, amount }, Reply::Done).await;
     }
 }

@@ -1,30 +1,43 @@
 //! Calls as Redis commands, and replies back.
 
-use crate::check::history::{Call, Reply, Step};
+use crate::check::history::{ACCOUNTS, Call, Reply, Step};
 use holdfast_proto::resp::reply::Value;
 use std::fmt::Display;
 
 /// A command's words.
-pub(super) type Words = Vec<String>;
+pub(crate) type Words = Vec<String>;
 
-fn words(parts: &[&dyn Display]) -> Words {
+pub(crate) fn words(parts: &[&dyn Display]) -> Words {
     parts.iter().map(|part| part.to_string()).collect()
 }
 
-/// The list `list` of a group; all of a group are in one slot.
-pub(super) fn list_of_group(group: &str, list: u32) -> String {
-    format!("{{{group}}}:{list}")
+/// How the names of groups begin whose keys lie on any shards. The keys of another group share a slot.
+pub(super) const SPREAD: &str = "spread";
+
+/// A list or account of a group.
+pub(super) fn key_of_group(group: &str, key: u32) -> String {
+    if group.starts_with(SPREAD) { format!("{group}:{key}") } else { format!("{{{group}}}:{key}") }
+}
+
+/// How a call over several keys is made atomic.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Way {
+    /// `MGET` for balances, or a transaction's only step.
+    Command,
+    Multi,
+    Script,
+    /// A script that does not declare its keys.
+    Undeclared,
 }
 
 /// Sets a value if the present one is given (or missing, if given as an empty string).
 pub(super) const CAS_SCRIPT: &str = "local v = redis.call('GET', KEYS[1]) \
     if (v or '') == ARGV[1] then redis.call('SET', KEYS[1], ARGV[2]) return 1 end return 0";
 
-/// Arguments are pairs of a list's number and what to append, or nothing to read it.
-const TRANSACTION_SCRIPT: &str = "local out = {} for i = 1, #ARGV, 2 do \
-    local key = KEYS[tonumber(ARGV[i]) + 1] \
-    if ARGV[i + 1] == '' then out[#out + 1] = redis.call('LRANGE', key, 0, -1) \
-    else redis.call('RPUSH', key, ARGV[i + 1]) out[#out + 1] = {} end end return out";
+/// Each argument is a command. It answers as `EXEC` would.
+const TRANSACTION_SCRIPT: &str = "local out = {} for i, command in ipairs(ARGV) do \
+    local words = {} for word in command:gmatch('%S+') do words[#words + 1] = word end \
+    out[i] = redis.call(unpack(words)) end return out";
 
 /// The command of a call that is one command.
 pub(super) fn command(key: &str, call: &Call) -> Words {
@@ -50,35 +63,47 @@ pub(super) fn command(key: &str, call: &Call) -> Words {
         Call::SetExpiring { value, ttl_ms } => words(&[&"SET", &key, value, &"PX", ttl_ms]),
         Call::Lock { value, ttl_ms } => words(&[&"SET", &key, value, &"NX", &"PX", ttl_ms]),
         Call::Pop => words(&[&"LPOP", &key]),
-        Call::Transaction { steps } => {
-            let lists = steps.iter().map(|step| step.key).max().map_or(0, |last| last + 1);
-            let mut script = words(&[&"EVAL", &TRANSACTION_SCRIPT, &lists]);
-            script.extend((0..lists).map(|list| list_of_group(key, list)));
-            for step in steps {
-                let append = step.append.map(|value| value.to_string()).unwrap_or_default();
-                script.extend([step.key.to_string(), append]);
-            }
-            script
+        Call::Transaction { .. } | Call::Transfer { .. } | Call::Balances => {
+            atomically(call, Way::Script, |at| key_of_group(key, at)).remove(0)
         }
     }
 }
 
-/// A transaction as MULTI, its steps, EXEC.
-pub(super) fn multi(group: &str, steps: &[Step]) -> Vec<Words> {
-    let mut commands = vec![words(&[&"MULTI"])];
-    for step in steps {
-        let list = list_of_group(group, step.key);
-        commands.push(match step.append {
-            Some(value) => words(&[&"RPUSH", &list, &value]),
-            None => words(&[&"LRANGE", &list, &0, &-1]),
-        });
-    }
-    commands.push(words(&[&"EXEC"]));
-    commands
+/// The commands of a call over several keys. The last one's answer is the call's.
+pub(crate) fn atomically(call: &Call, way: Way, key: impl Fn(u32) -> String) -> Vec<Words> {
+    let step = |step: &Step| match step.append {
+        Some(value) => words(&[&"RPUSH", &key(step.key), &value]),
+        None => words(&[&"LRANGE", &key(step.key), &0, &-1]),
+    };
+    let parts = match call {
+        Call::Transaction { steps } => steps.iter().map(step).collect(),
+        Call::Transfer { from, to, amount } => {
+            vec![words(&[&"DECRBY", &key(*from), amount]), words(&[&"INCRBY", &key(*to), amount])]
+        }
+        Call::Balances if way == Way::Command => {
+            vec![std::iter::once("MGET".to_owned()).chain((0..ACCOUNTS).map(&key)).collect()]
+        }
+        Call::Balances => (0..ACCOUNTS).map(|account| words(&[&"GET", &key(account)])).collect(),
+        _ => vec![command(&key(0), call)],
+    };
+    let declared = match way {
+        Way::Command => return parts,
+        Way::Multi => return multi(parts),
+        Way::Script => parts.len(),
+        Way::Undeclared => 0,
+    };
+    let mut script = words(&[&"EVAL", &TRANSACTION_SCRIPT, &declared]);
+    script.extend(parts[..declared].iter().map(|part| part[1].clone()));
+    script.extend(parts.iter().map(|part| part.join(" ")));
+    vec![script]
+}
+
+pub(crate) fn multi(commands: Vec<Words>) -> Vec<Words> {
+    [vec![words(&[&"MULTI"])], commands, vec![words(&[&"EXEC"])]].concat()
 }
 
 /// What an answer means; `None` if the call cannot have such an answer.
-pub(super) fn reply(call: &Call, value: &Value) -> Option<Reply> {
+pub(crate) fn reply(call: &Call, value: &Value) -> Option<Reply> {
     match call {
         Call::Get | Call::GetField { .. } => optional(value).map(Reply::Value),
         Call::Set { .. } | Call::SetExpiring { .. } => value.is_ok().then_some(Reply::Done),
@@ -111,6 +136,15 @@ pub(super) fn reply(call: &Call, value: &Value) -> Option<Reply> {
             Some(_) => None,
             None => optional(value).map(Reply::Value),
         },
+        Call::Transfer { .. } => match value.as_array()? {
+            [from, to] if !from.is_error() && !to.is_error() => Some(Reply::Done),
+            _ => None,
+        },
+        Call::Balances => {
+            let balances = value.as_array().filter(|all| all.len() == ACCOUNTS as usize)?.iter();
+            let balances = balances.map(|balance| Some(optional(balance)?.unwrap_or(0)));
+            balances.collect::<Option<_>>().map(Reply::List)
+        }
         Call::Transaction { steps } => {
             let results = value.as_array()?;
             if results.len() != steps.len() {
@@ -165,12 +199,12 @@ mod tests {
     #[test]
     fn transactions() {
         let steps = vec![Step { key: 1, append: Some(7) }, Step { key: 0, append: None }];
-        let commands = multi("g", &steps);
+        let call = Call::Transaction { steps };
+        let commands = atomically(&call, Way::Multi, |at| key_of_group("g", at));
         assert_eq!(commands[1], ["RPUSH", "{g}:1", "7"]);
         assert_eq!(commands[2], ["LRANGE", "{g}:0", "0", "-1"]);
-        let call = Call::Transaction { steps };
         let script = command("g", &call);
-        assert_eq!(script[2..], ["2", "{g}:0", "{g}:1", "1", "7", "0", ""]);
+        assert_eq!(script[2..], ["2", "{g}:1", "{g}:0", "RPUSH {g}:1 7", "LRANGE {g}:0 0 -1"]);
         let answer = Value::Array(vec![Value::Integer(1), Value::Array(vec![bulk("3")])]);
         assert_eq!(reply(&call, &answer), Some(Reply::Lists(vec![None, Some(vec![3])])));
         assert_eq!(reply(&call, &Value::Array(vec![Value::Integer(1)])), None);

@@ -5,7 +5,7 @@
 //! ([`final_scan`]), which shows whether what was acknowledged is there.
 
 mod client;
-mod commands;
+pub(crate) mod commands;
 mod dedicated;
 mod hostile;
 mod scan;
@@ -39,6 +39,8 @@ pub struct Options {
     pub hostile: u32,
     /// Whether the store runs scripts.
     pub scripts: bool,
+    /// Whether a transaction may have keys on several shards.
+    pub across_shards: bool,
     /// A client gives up waiting for an answer after this long, which counts as an error.
     pub answer_limit: Duration,
     /// Time to live of expiring keys, from and to.
@@ -56,6 +58,7 @@ impl Default for Options {
             pipeline_pause: Duration::from_secs(2),
             hostile: 0,
             scripts: false,
+            across_shards: false,
             answer_limit: Duration::from_secs(30),
             ttl_ms: (300, 3000),
             seed: 1,
@@ -184,7 +187,12 @@ impl Shared {
                 return object.clone();
             }
         }
-        let object = self.new_object(model, &format!("{model:?}").to_lowercase());
+        let mut name = format!("{model:?}").to_lowercase();
+        let is_group = matches!(model, Model::Transactions | Model::Bank);
+        if is_group && self.options.across_shards && random.chance(3, 4) {
+            name = format!("{}-{name}", commands::SPREAD);
+        }
+        let object = self.new_object(model, &name);
         let mut objects = self.objects.lock().expect("no client panics with the lock");
         let active = objects.active.entry(model).or_default();
         match active.get_mut(place) {

@@ -1,6 +1,6 @@
 //! The last look at every object.
 
-use super::commands::{self, Words};
+use super::commands::{self, Way, Words};
 use super::{LISTS_PER_GROUP, Object, Recording};
 use crate::check::history::{Call, Model, NEVER, Operation, Outcome, Step};
 use crate::target::Endpoint;
@@ -29,7 +29,11 @@ pub async fn final_scan(
         for object in batch {
             let Some(call) = last_look(object.model) else { continue };
             let words = match &call {
-                Call::Transaction { steps } => commands::multi(&object.key, steps),
+                Call::Transaction { .. } | Call::Balances => {
+                    commands::atomically(&call, Way::Multi, |at| {
+                        commands::key_of_group(&object.key, at)
+                    })
+                }
                 call => vec![commands::command(&object.key, call)],
             };
             for words in &words {
@@ -74,6 +78,7 @@ fn last_look(model: Model) -> Option<Call> {
             let read = |key| Step { key, append: None };
             Some(Call::Transaction { steps: (0..LISTS_PER_GROUP as u32).map(read).collect() })
         }
+        Model::Bank => Some(Call::Balances),
         Model::Expiring | Model::Queue => None,
     }
 }

@@ -332,7 +332,7 @@ pub(super) fn number(value: &Value) -> Option<u64> {
     std::str::from_utf8(value.as_bytes()?).ok()?.parse().ok()
 }
 
-fn numbers(value: &Value) -> Vec<u64> {
+pub(super) fn numbers(value: &Value) -> Vec<u64> {
     match value {
         Value::Array(items) | Value::Set(items) => items.iter().filter_map(number).collect(),
         _ => Vec::new(),
