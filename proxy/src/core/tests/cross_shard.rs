@@ -1,6 +1,7 @@
 //! What a worker does in a transaction over shards when some of them do not answer.
 
 use super::*;
+use holdfast_proto::frame::BUSY_SCRIPT;
 use holdfast_proto::transaction::answer::Outcome;
 use holdfast_proto::transaction::settle::Step;
 use holdfast_proto::transaction::{
@@ -47,6 +48,18 @@ fn after_a_commit_that_is_not_answered_only_the_home_may_abort() {
     world.pass(13_000, &[1, 2]);
     assert!(world.told(client).starts_with("-OUTCOMEUNKNOWN"));
     assert!(world.received(1).is_empty());
+}
+
+#[test]
+fn a_home_that_is_busy_with_a_script_keeps_no_other_shard_locked() {
+    let (mut world, client, [a, b, _]) = three_shards();
+    world.send(client, &format!("MSET {a} 1 {b} 2"));
+    let lock = world.received_one(1);
+    answer(&mut world, 1, &lock, Outcome::Locked(Loan::default()));
+    let commit = world.received_one(0);
+    world.answer(0, commit.tag(), AnswerStatus::Busy, BUSY_SCRIPT.as_bytes());
+    assert_eq!(world.told(client), format!("-{BUSY_SCRIPT}\r\n"));
+    assert_matches!(step_of(&world.received_one(1)), Step::Finish(it) if !it.is_committed);
 }
 
 #[test]

@@ -330,9 +330,7 @@ impl Upstream {
                 let ended = self.complete(index);
                 return self.events.push(Event::GivenUp(Box::new(ended), error));
             }
-            Kind::Write(RecordOp::Command | RecordOp::Exec) if is_first => {
-                Some(self.replace_by_filler(index))
-            }
+            Kind::Write(op) if is_first && op.has_commands() => Some(self.replace_by_filler(index)),
             _ => None,
         };
         self.wait_and_pause(index, super::answers::BUSY_PAUSE_US);

@@ -466,6 +466,8 @@ impl WorkerCore {
             }
             Some(Outcome::Obstacle(it)) => transaction.setback_by(obstacle(it)),
             _ if respond::is_outdated(payload) => Setback::Again,
+            // It was refused behind a script, which would hold up the question after its fate too.
+            _ if payload.starts_with(b"-BUSY ") => Setback::Reply(Bytes::copy_from_slice(payload)),
             _ => {
                 // Only the home knows what has happened.
                 let (id, locked) = (transaction.id, std::mem::take(&mut transaction.locked));
