@@ -10,7 +10,7 @@ pub const LEVEL_MIN: u16 = 33;
 pub const EXECUTE_FIRST: u16 = 35;
 
 /// Shards take part in [transactions over shards](crate::transaction).
-const TRANSACTIONS: u16 = 36;
+pub const TRANSACTIONS: u16 = 36;
 
 /// For messages about data of a version that this build does not apply.
 pub fn describe_unknown(level: impl Into<u64>) -> String {

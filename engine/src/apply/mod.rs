@@ -3,13 +3,15 @@
 //! Nothing here runs Lua, reads a clock, checks a limit or refuses a record. The primary has decided all that.
 //!
 //! `own_records` are those that a shard makes itself, `repair` brings a deposed primary back to the log, `audit` compares
-//! replicas by `digest`s, and `replay` applies a log outside of any replica.
+//! replicas by `digest`s, `replay` applies a log outside of any replica, and `unfinished` ends the transactions over shards
+//! that such a log leaves open.
 
 pub(crate) mod audit;
 pub(crate) mod digest;
 mod own_records;
 pub(crate) mod repair;
 pub mod replay;
+mod unfinished;
 
 #[cfg(test)]
 mod tests;

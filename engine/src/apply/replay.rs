@@ -1,11 +1,13 @@
 //! A log applied outside of a replica, to have the state of some moment again.
 
+pub use super::unfinished::{Decisions, Round};
+
 use crate::checkpoint::CheckpointStep;
 use crate::effects::{self, Step};
 use crate::level::{self, UnsupportedLevel};
 use crate::{Engine, EngineConfig, MoveError, Outcomes, ReplyBounds};
 use holdfast_proto::frame::{
-    BATCH_HEADER_LEN, BatchHeader, RECORD_HEADER_LEN, RecordHeader, SetAside, sets_aside,
+    BATCH_HEADER_LEN, BatchHeader, RECORD_HEADER_LEN, RecordHeader, RecordOp, SetAside, sets_aside,
 };
 use holdfast_proto::ids::LogIndex;
 use holdfast_proto::v1;
@@ -94,6 +96,8 @@ pub struct Replay {
     aside: BTreeMap<LogIndex, u32>,
     /// It goes through moves of slots: the state will not be put together with other shards'.
     pub alone: bool,
+    /// It follows only the clock and the table of transactions over shards, and touches no key.
+    pub skims: bool,
 }
 
 impl Replay {
@@ -103,6 +107,7 @@ impl Replay {
             outcomes: Outcomes::new(),
             aside: BTreeMap::new(),
             alone: false,
+            skims: false,
         }
     }
 
@@ -141,6 +146,11 @@ impl Replay {
             let slots_epoch = self.engine.slots_epoch();
             if aside.is_some_and(|aside| aside == number || aside == ALL) {
                 self.engine.refuse(&batch, &header, REFUSED, &mut self.outcomes);
+            } else if self.skims && header.op != RecordOp::SetClock {
+                for updates in record.updates() {
+                    let loaded = self.engine.space.transactions.load(updates);
+                    loaded.map_err(|_| ReplayError::Unreadable { index })?;
+                }
             } else {
                 self.engine
                     .apply(&batch, number, &header, body, &mut self.outcomes)
@@ -154,6 +164,16 @@ impl Replay {
             }
         }
         Ok(false)
+    }
+
+    /// Whether the shard has locked its part of a transaction over shards, and not finished it.
+    pub fn has_parts(&self) -> bool {
+        self.engine.space.transactions.has_locks()
+    }
+
+    /// At the end of the log: executes the parts that were decided, and drops the others.
+    pub fn settle(&mut self, decisions: &Decisions) {
+        decisions.settle(&mut self.engine);
     }
 
     /// Makes the state that of a shard with these slots, under these co-location rules.
@@ -232,7 +252,6 @@ mod tests {
     use crate::rdb::{FileItem, FileReader};
     use crate::{EXECUTE_FIRST, LEVEL};
     use bytes::{BufMut as _, BytesMut};
-    use holdfast_proto::frame::RecordOp;
     use holdfast_proto::ids::WorkerId;
     use holdfast_proto::resp::encode;
     use holdfast_proto::slot::Slot;

@@ -61,6 +61,13 @@ impl Engine {
         while loader.step()? {}
         Ok(loader.engine)
     }
+
+    /// Reads a checkpoint only as far as its first key or lane, and keeps no key.
+    pub fn load_head(reader: impl Read) -> Result<Self, LoadError> {
+        let mut loader = TrialLoad::new(reader)?.0;
+        while loader.loaded == Totals::default() && loader.step()? {}
+        Ok(loader.engine)
+    }
 }
 
 /// Does with a checkpoint what [`Engine::load`] does, item by item, but keeps no key: it needs memory for one value at a time.

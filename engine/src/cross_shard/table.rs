@@ -149,6 +149,14 @@ impl Table {
         self.decisions.get(&id.name())
     }
 
+    pub(crate) fn parts(&self) -> impl Iterator<Item = &Part> {
+        self.parts.values()
+    }
+
+    pub(crate) fn decisions(&self) -> impl Iterator<Item = &Decision> {
+        self.decisions.values()
+    }
+
     pub(crate) fn is_fenced(&self, id: Id) -> bool {
         self.fences.get(&id.worker).is_some_and(|fence| id.number <= *fence)
     }

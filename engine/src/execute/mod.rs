@@ -112,7 +112,7 @@ pub struct Allowance {
 pub(crate) const NO_REPLICAS: &str = "NOREPLICAS Not enough good replicas to write.";
 
 /// Where a command stands: what decides its time, its random numbers and its protocol.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 struct Place {
     db: u16,
     resp3: bool,

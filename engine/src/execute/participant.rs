@@ -267,6 +267,18 @@ impl Engine {
         Outcome::Finished(if is_own { replies } else { Bytes::new() })
     }
 
+    /// The same at the end of a replay, where no entry is made of it and nobody is answered.
+    pub(crate) fn finish_unlogged(&mut self, finish: Finish) {
+        let (id, mut out) = (finish.id.unwrap_or_default(), crate::Outcomes::new());
+        self.begin_request(&out);
+        self.holding.begin_reply(0);
+        self.space.recorder.steps_bytes_max = usize::MAX;
+        let place = Place { seed: id.number, ..Place::default() };
+        self.finish(place, WorkerId(id.worker), finish);
+        self.space.recorder = super::Recorder::default();
+        self.end_record(&mut out);
+    }
+
     fn make_change(&mut self, place: Place, Change { db, action }: Change) {
         let place = Place { db: db as u16, in_exec: true, is_counted: false, ..place };
         match action {
