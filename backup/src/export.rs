@@ -1,34 +1,86 @@
 //! The keys and functions of all shards as one plain RDB file. Everything here blocks.
 
-use crate::Manifest;
-use crate::rebuild::Objects;
+use crate::rebuild::{Depth, Objects, ShardArchive};
+use crate::transactions::Homes;
+use crate::{Manifest, ShardPart};
 use anyhow::{anyhow, bail, ensure};
 use holdfast_engine::rdb::{self, FileItem, FileReader, FileWriter};
 use std::collections::BTreeSet;
-use std::io::Write;
+use std::io::{Read, Write};
 
-/// Hands over everything that is in a backup, shard after shard.
-pub fn read(
-    objects: &dyn Objects,
-    manifest: &Manifest,
-    mut take: impl FnMut(FileItem) -> anyhow::Result<()>,
-) -> anyhow::Result<()> {
-    for part in &manifest.shards {
-        let name = manifest.object_name(part);
-        let mut count = 0;
-        let read = |error: rdb::Error| match error {
-            // It has the name already.
-            rdb::Error::Io(error) => anyhow!(error),
-            error => anyhow!("{name}: {error}"),
-        };
-        let mut reader = FileReader::open(objects.open(&name)?).map_err(read)?;
-        while let Some(item) = reader.next_item().map_err(read)? {
-            count += u64::from(matches!(item, FileItem::Key(_)));
-            take(item)?;
+/// What a backup holds.
+pub struct Contents<'a> {
+    objects: &'a dyn Objects,
+    manifest: &'a Manifest,
+    /// Shards that have a tail, or a part of a transaction to finish. The others pass through key by key.
+    loaded: BTreeSet<u32>,
+}
+
+impl<'a> Contents<'a> {
+    /// Reads at most the beginning of each checkpoint.
+    pub fn open(objects: &'a dyn Objects, manifest: &'a Manifest) -> anyhow::Result<Self> {
+        let mut contents = Self { objects, manifest, loaded: BTreeSet::new() };
+        for part in manifest.shards.iter().filter(|part| part.tail.is_some()) {
+            if part.tail_object().is_some()
+                || contents.archive(part.shard).open(manifest, Depth::Transactions)?.has_parts()
+            {
+                contents.loaded.insert(part.shard);
+            }
         }
-        ensure!(count == part.keys, "{name} has {count} keys, the manifest says {}", part.keys);
+        Ok(contents)
     }
-    Ok(())
+
+    /// The shards that [`Self::read`] holds in memory, one at a time.
+    pub fn loaded(&self) -> impl Iterator<Item = &ShardPart> {
+        self.manifest.shards.iter().filter(|part| self.loaded.contains(&part.shard))
+    }
+
+    /// Hands over everything, shard after shard. Returns how many keys there were.
+    pub fn read(
+        &self,
+        mut take: impl FnMut(FileItem) -> anyhow::Result<()>,
+    ) -> anyhow::Result<u64> {
+        let rebuild = |shard, depth| self.archive(shard).with_tail(self.manifest, depth);
+        let mut homes = Homes::new(self.manifest.shards.iter().map(|part| part.shard));
+        let mut keys = 0;
+        for part in &self.manifest.shards {
+            let name = self.manifest.object_name(part);
+            if self.loaded.contains(&part.shard) {
+                let mut replay = rebuild(part.shard, Depth::Keys)?;
+                homes.settle(part.shard, &mut replay, |home| rebuild(home, Depth::Transactions))?;
+                keys += read_file(&name, replay.into_file(), &mut take)?;
+            } else {
+                let (count, listed) =
+                    (read_file(&name, self.objects.open(&name)?, &mut take)?, part.keys);
+                ensure!(count == listed, "{name} has {count} keys, the manifest says {listed}");
+                keys += count;
+            }
+        }
+        Ok(keys)
+    }
+
+    fn archive(&self, shard: u32) -> ShardArchive<'a> {
+        ShardArchive { objects: self.objects, cluster_id: &self.manifest.cluster_id, shard }
+    }
+}
+
+/// Returns how many keys it has.
+fn read_file(
+    name: &str,
+    file: impl Read,
+    take: &mut impl FnMut(FileItem) -> anyhow::Result<()>,
+) -> anyhow::Result<u64> {
+    let read = |error: rdb::Error| match error {
+        // It has the name already.
+        rdb::Error::Io(error) => anyhow!(error),
+        error => anyhow!("{name}: {error}"),
+    };
+    let (mut reader, mut count) = (FileReader::open(file).map_err(read)?, 0);
+    while let Some(item) = reader.next_item().map_err(read)? {
+        count += u64::from(matches!(item, FileItem::Key(_)));
+        take(item)?;
+    }
+    Ok(count)
 }
 
 /// A file that is being written.

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! CLUSTER-ID/full/BACKUP-ID/shard-N-XXXXXXXX.rdb.zst.enc   a checkpoint of each shard
+//! CLUSTER-ID/full/BACKUP-ID/shard-N-XXXXXXXX.log.zst.enc   the log after it, as far as transactions over shards need it
 //! CLUSTER-ID/full/BACKUP-ID/configuration.zst.enc          users, settings and the clients' CA
 //! CLUSTER-ID/full/BACKUP-ID/manifest.json                  written last: without it there is no backup
 //! CLUSTER-ID/full/BACKUP-ID/pinned                         it stays until somebody deletes it
@@ -11,7 +12,8 @@
 //!
 //! The cores do no input or output: [`seal`] encrypts, [`manifest`] says what a backup consists of, [`retention`]
 //! which ones have had their time, [`archive`] what lies between them. Around them, [`store`] is the folder or the bucket and [`transfer`] moves one
-//! object there or back. [`rebuild`] makes a shard of them again, and [`drill`] proves that it can.
+//! object there or back. [`rebuild`] makes a shard of them again, [`transactions`] makes the shards fit together, and
+//! [`drill`] proves that they can.
 //! [`search`], [`export`] and [`deletion`] are what operators do, from the command line and from the dashboard.
 //! [`agent`] is what a node does for the sentinels.
 
@@ -31,10 +33,11 @@ pub mod retention;
 pub mod seal;
 pub mod search;
 pub mod store;
+pub mod transactions;
 pub mod transfer;
 
 pub use config::StoreConfig;
 pub use error::BackupError;
-pub use manifest::{Manifest, ShardPart};
+pub use manifest::{Manifest, ShardPart, Tail};
 pub use seal::{BackupKey, KeyRing};
 pub use store::{FolderId, SharedStore, Store};

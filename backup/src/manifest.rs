@@ -84,6 +84,39 @@ pub struct ShardPart {
     pub key_id: String,
     /// See [`founding_of`]; empty: not known.
     pub founding: String,
+    /// `None`: the cluster had no transactions over shards.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tail: Option<Tail>,
+}
+
+/// The log from a checkpoint to [`Manifest::moment_ms`], as far as transactions over shards need it to be whole.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Tail {
+    /// They need none of it.
+    Empty,
+    Stored {
+        object: String,
+        stored_bytes: u64,
+        key_id: String,
+    },
+    /// No replica could store it, so they may be torn.
+    Lost,
+}
+
+/// A file in a backup's folder.
+#[derive(Clone, Copy, Debug)]
+pub struct Object<'a> {
+    pub file: &'a str,
+    pub stored_bytes: u64,
+    pub key_id: &'a str,
+}
+
+impl ShardPart {
+    pub fn tail_object(&self) -> Option<Object<'_>> {
+        let Some(Tail::Stored { object, stored_bytes, key_id }) = &self.tail else { return None };
+        Some(Object { file: object, stored_bytes: *stored_bytes, key_id })
+    }
 }
 
 /// Names the founding of the shard whose engine was made with this seed, without giving the seed away.
@@ -192,6 +225,26 @@ impl Manifest {
         self.begun_ms > now_ms.saturating_add(60_000)
     }
 
+    /// Of its latest checkpoint.
+    pub fn moment_ms(&self) -> u64 {
+        self.shards.iter().map(|part| part.time_ms).max().unwrap_or_default()
+    }
+
+    /// Whether it may hold only parts of some transactions over shards.
+    pub fn may_be_torn(&self) -> bool {
+        self.shards.iter().any(|part| part.tail == Some(Tail::Lost))
+    }
+
+    /// The checkpoints and their tails.
+    pub fn objects(&self) -> impl Iterator<Item = Object<'_>> {
+        self.shards.iter().flat_map(|part| {
+            let ShardPart { object, stored_bytes, key_id, .. } = part;
+            let checkpoint = Object { file: object, stored_bytes: *stored_bytes, key_id };
+            [checkpoint].into_iter().chain(part.tail_object())
+        })
+    }
+
+    /// In the checkpoints.
     pub fn keys(&self) -> u64 {
         self.shards.iter().map(|part| part.keys).sum()
     }
@@ -203,12 +256,17 @@ impl Manifest {
 
     /// In the store.
     pub fn stored_bytes(&self) -> u64 {
-        self.shards.iter().map(|part| part.stored_bytes).sum()
+        self.objects().map(|object| object.stored_bytes).sum()
     }
 
-    /// Where an object of this backup is in the store.
+    /// Where a checkpoint of this backup is in the store.
     pub fn object_name(&self, part: &ShardPart) -> String {
-        format!("{}/{}", folder(&self.cluster_id, &self.id), part.object)
+        self.name_of(&part.object)
+    }
+
+    /// The same for any file in its folder.
+    pub fn name_of(&self, file: &str) -> String {
+        format!("{}/{file}", folder(&self.cluster_id, &self.id))
     }
 }
 
@@ -285,6 +343,7 @@ mod tests {
             sha256: String::new(),
             key_id: String::new(),
             founding: String::new(),
+            tail: None,
         };
         Manifest {
             format: FORMAT,

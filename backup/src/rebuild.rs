@@ -3,7 +3,7 @@
 
 use crate::archive::{Entry, EntryReader, Heading, Part, ShardLog, folder};
 use crate::manifest::{are_foreign, founding_of};
-use crate::{BackupError, KeyRing, Manifest, Store, StoreConfig, transfer};
+use crate::{BackupError, KeyRing, Manifest, ShardPart, Store, StoreConfig, transfer};
 use anyhow::{Context, ensure};
 use holdfast_engine::replay::{Record, Replay};
 use holdfast_engine::{Engine, EngineConfig};
@@ -42,6 +42,22 @@ impl Objects for Vault {
     }
 }
 
+/// How much of a shard's state is rebuilt.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Depth {
+    Keys,
+    /// Only its locks and decisions.
+    Transactions,
+}
+
+impl Depth {
+    fn replay(self, engine: Engine) -> Replay {
+        let mut replay = Replay::new(engine);
+        replay.skims = self == Self::Transactions;
+        replay
+    }
+}
+
 /// What is stored of one shard.
 pub struct ShardArchive<'a> {
     pub objects: &'a dyn Objects,
@@ -50,12 +66,9 @@ pub struct ShardArchive<'a> {
 }
 
 impl ShardArchive<'_> {
-    /// The shard as a backup has it.
+    /// The shard as its checkpoint in a backup has it.
     pub fn load(&self, backup: &Manifest) -> anyhow::Result<Engine> {
-        let part = backup
-            .part(self.shard)
-            .with_context(|| format!("backup {} has no shard {}", backup.id, self.shard))?;
-        let name = backup.object_name(part);
+        let name = backup.object_name(self.part(backup)?);
         let mut object = self.objects.open(&name)?;
         let engine =
             Engine::load(EngineConfig::default(), &mut object).with_context(|| name.clone())?;
@@ -64,15 +77,66 @@ impl ShardArchive<'_> {
         Ok(engine)
     }
 
+    /// Begins with that checkpoint.
+    pub(crate) fn open(&self, backup: &Manifest, depth: Depth) -> anyhow::Result<Replay> {
+        Ok(depth.replay(match depth {
+            Depth::Keys => self.load(backup)?,
+            Depth::Transactions => {
+                let name = backup.object_name(self.part(backup)?);
+                Engine::load_head(self.objects.open(&name)?).context(name)?
+            }
+        }))
+    }
+
+    /// The checkpoint with its tail applied.
+    pub(crate) fn with_tail(&self, backup: &Manifest, depth: Depth) -> anyhow::Result<Replay> {
+        let mut replay = self.open(backup, depth)?;
+        let Some(tail) = self.part(backup)?.tail_object() else { return Ok(replay) };
+        // No slots change their owner during a backup.
+        replay.alone = true;
+        let name = backup.name_of(tail.file);
+        let mut reader =
+            EntryReader::open(self.objects.open(&name)?).with_context(|| name.clone())?;
+        while let Some(entry) = reader.next_entry().with_context(|| name.clone())? {
+            replay.apply(entry.index, &entry.data, |_, _| false)?;
+        }
+        Ok(replay)
+    }
+
+    fn part<'b>(&self, backup: &'b Manifest) -> anyhow::Result<&'b ShardPart> {
+        let part = backup.part(self.shard);
+        part.with_context(|| format!("backup {} has no shard {}", backup.id, self.shard))
+    }
+
     /// Applies `parts` to a backup, or to the empty shard, up to the first record that `stop` names by its entry's
     /// index and moment.
     pub fn rebuild(
         &self,
         backup: Option<&Manifest>,
         parts: &[Part],
+        stop: impl FnMut(u64, u64, &Record<'_>) -> bool,
+    ) -> anyhow::Result<Replay> {
+        self.rebuild_to(Depth::Keys, backup, parts, stop)
+    }
+
+    /// The same with only the shard's locks and decisions, which takes little time and memory.
+    pub fn skim(
+        &self,
+        backup: Option<&Manifest>,
+        parts: &[Part],
+        stop: impl FnMut(u64, u64, &Record<'_>) -> bool,
+    ) -> anyhow::Result<Replay> {
+        self.rebuild_to(Depth::Transactions, backup, parts, stop)
+    }
+
+    fn rebuild_to(
+        &self,
+        depth: Depth,
+        backup: Option<&Manifest>,
+        parts: &[Part],
         mut stop: impl FnMut(u64, u64, &Record<'_>) -> bool,
     ) -> anyhow::Result<Replay> {
-        self.replay(self.begin(backup, parts)?, parts, |replay, index, entry| {
+        self.replay(self.begin(depth, backup, parts)?, parts, |replay, index, entry| {
             Ok(!replay.apply(index, entry, |at_ms, record| stop(index, at_ms, record))?)
         })
     }
@@ -84,15 +148,20 @@ impl ShardArchive<'_> {
         parts: &[Part],
         mut apply: impl FnMut(&mut Replay, u64, &[u8]) -> anyhow::Result<()>,
     ) -> anyhow::Result<Replay> {
-        let mut replay = self.begin(backup, parts)?;
+        let mut replay = self.begin(Depth::Keys, backup, parts)?;
         replay.alone = true;
         self.replay(replay, parts, |replay, index, entry| {
             apply(replay, index, entry).map(|()| true)
         })
     }
 
-    fn begin(&self, backup: Option<&Manifest>, parts: &[Part]) -> anyhow::Result<Replay> {
-        Ok(Replay::new(match backup {
+    fn begin(
+        &self,
+        depth: Depth,
+        backup: Option<&Manifest>,
+        parts: &[Part],
+    ) -> anyhow::Result<Replay> {
+        match backup {
             Some(backup) => {
                 ensure!(
                     self.follows(backup, parts)?,
@@ -100,13 +169,14 @@ impl ShardArchive<'_> {
                     backup.id,
                     self.shard
                 );
-                self.load(backup)?
+                self.open(backup, depth)
             }
             None => {
                 let Heading { databases, hash_seed, .. } = self.heading(parts)?;
-                Engine::new(EngineConfig { databases, hash_seed, ..EngineConfig::default() })
+                let config = EngineConfig { databases, hash_seed, ..EngineConfig::default() };
+                Ok(depth.replay(Engine::new(config)))
             }
-        }))
+        }
     }
 
     /// Until `apply` answers false.

@@ -238,7 +238,7 @@ pub async fn prune(
     let abandoned = unfinished.iter().map(String::as_str).filter(|id| *id < old);
     let mut expired = expired(&finished, keep, now_ms);
     // If the key file was replaced and not rotated, the key that the operator has exported opens none of the later ones.
-    let lacks_key = |backup: &&Manifest| backup.shards.iter().any(|part| !keys.has(&part.key_id));
+    let lacks_key = |backup: &&Manifest| backup.objects().any(|object| !keys.has(object.key_id));
     let last_of_other_key = finished.iter().filter(lacks_key).max_by_key(|backup| backup.begun_ms);
     expired.retain(|backup| Some(*backup) != last_of_other_key);
     let (needless, from_ms) = (needless_log(&finished, keep), log_kept_from_ms(&finished, keep));
@@ -280,10 +280,10 @@ pub async fn prune(
 
 /// Reads back every object of a backup that is to take the place of what came before it.
 async fn prove(store: &Store, keys: &KeyRing, backup: &Manifest) -> Result<(), BackupError> {
-    let checkpoints = backup.shards.iter().map(|part| backup.object_name(part));
+    let data = backup.objects().map(|object| backup.name_of(object.file));
     let configuration = backup.has_configuration.then(|| configuration::name_in(backup));
     let unproven = |error| BackupError::Unproven { id: backup.id.clone(), error: Box::new(error) };
-    for name in checkpoints.chain(configuration).collect::<Vec<_>>() {
+    for name in data.chain(configuration).collect::<Vec<_>>() {
         transfer::read_through(store, keys, &name).await.map_err(unproven)?;
     }
     Ok(())
@@ -533,6 +533,7 @@ mod tests {
             sha256: String::new(),
             key_id: String::new(),
             founding: String::new(),
+            tail: None,
         };
         let mut backups = two_months();
         for (number, backup) in (1..).zip(&mut backups) {

@@ -27,3 +27,4 @@ mod spares;
 mod startup_errors;
 mod total_loss;
 mod volumes;
+mod whole_transactions;

@@ -71,7 +71,7 @@ async fn a_backup_comes_back_into_other_shards_and_into_redis() {
 }
 
 /// The archive is a second behind.
-async fn find(folder: &Path, words: &[&str]) -> Value {
+pub(crate) async fn find(folder: &Path, words: &[&str]) -> Value {
     let deadline = Instant::now() + Duration::from_secs(120);
     loop {
         let log = json(folder, &[&["backup", "log"], words].concat()).await;

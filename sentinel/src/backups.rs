@@ -10,7 +10,7 @@ use holdfast_proto::v1;
 use tokio::time::sleep;
 use tonic::{Code, Status};
 
-use crate::core::backups::{Answer, Order, Task};
+use crate::core::backups::{Answer, Content, Order, Task};
 use crate::core::group::Published;
 use crate::core::metadata::Command;
 use crate::core::metadata::backups::{BackupChange, BackupStep, VerifiedBackup};
@@ -217,7 +217,7 @@ async fn carry_out(sentinel: &Sentinel, order: &Order) -> Result<Answer, Status>
         sentinel.addressee(node).ok_or_else(unknown)
     };
     match &order.task {
-        Task::Shard { backup, shard, primary, min_index } => {
+        Task::Shard { backup, shard, primary, min_index, content } => {
             if sentinel.observer().view().has_missed_moves(*shard) {
                 let text = "it runs on data directories from before its slots moved";
                 return Err(Status::failed_precondition(text));
@@ -228,8 +228,20 @@ async fn carry_out(sentinel: &Sentinel, order: &Order) -> Result<Answer, Status>
             };
             let node = address(order.node)?;
             let epoch = sentinel.observer().view().shard(*shard).map(|shard| shard.slots_epoch);
-            let reply =
-                sentinel.orders.store_shard(&node, backup, *shard, min_index, epoch).await?;
+            let mut request = v1::StoreShardRequest {
+                backup: backup.clone(),
+                shard: shard.0,
+                min_index,
+                slots_epoch: epoch,
+                ..Default::default()
+            };
+            match content {
+                Content::Checkpoint { keeps_log } => request.keeps_log = *keeps_log,
+                Content::Tail { of, until_ms } => {
+                    (request.tail_of, request.tail_until_ms) = (Some(*of.clone()), *until_ms);
+                }
+            }
+            let reply = sentinel.orders.store_shard(&node, request).await?;
             Ok(match reply.part {
                 Some(part) => Answer::Stored(Box::new(part)),
                 None => {

@@ -152,14 +152,9 @@ impl Orders {
     pub(crate) async fn store_shard(
         &self,
         to: &Addressee,
-        backup: &str,
-        shard: ShardId,
-        min_index: u64,
-        slots_epoch: Option<u64>,
+        request: v1::StoreShardRequest,
     ) -> Result<v1::StoreShardReply, Status> {
-        let (secret, backup) = (self.secret.clone(), backup.to_owned());
-        let request =
-            v1::StoreShardRequest { secret, backup, shard: shard.0, min_index, slots_epoch };
+        let request = v1::StoreShardRequest { secret: self.secret.clone(), ..request };
         self.ask(to.callee(), QUESTION, request, |channel, request| async move {
             node(channel).store_shard(request).await
         })

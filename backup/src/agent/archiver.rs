@@ -280,7 +280,7 @@ impl Archiver {
 
 /// The longest entry that this node could hold twice now, and go on serving. It would be asked for it again and again, and so would
 /// the others.
-fn entry_bytes_max() -> u64 {
+pub(super) fn entry_bytes_max() -> u64 {
     let pool = holdfast_platform::memory::Pool::find();
     pool.unused().map_or(u64::MAX, |unused| unused.saturating_sub(pool.limit.bytes / 8) / 2)
 }

@@ -2,7 +2,7 @@
 //!
 //! | Module | Job |
 //! | --- | --- |
-//! | `upload` | Stores a shard's checkpoint |
+//! | `upload` | Stores a shard's checkpoint, and its tail |
 //! | [`archiver`], `progress` | Stores its log |
 //! | `settings` | Stores users and settings |
 //! | `verify` | Drills a backup |
@@ -21,8 +21,9 @@ mod watched_reader;
 pub use progress::ArchiveProgress;
 pub use service::StoreService;
 
-use crate::manifest::{self, FORMAT, Manifest, ShardPart};
+use crate::manifest::{self, FORMAT, Manifest, ShardPart, Tail};
 use crate::retention::{self, Keep};
+use crate::transactions::tail::Lost;
 use crate::{BackupError, KeyRing, SharedStore, Store, StoreConfig, configuration};
 use holdfast_consensus::{LogReader, StoredState};
 use holdfast_engine::{CheckpointSummary, EngineConfig};
@@ -99,8 +100,8 @@ pub struct Backups {
     store: Option<Arc<SharedStore>>,
     /// See [`configuration::CLIENT_CA_FILE`].
     client_ca_file: Option<PathBuf>,
-    /// By backup and shard.
-    uploads: Mutex<BTreeMap<(String, u32), Arc<Upload>>>,
+    /// By backup, shard, and whether it is the tail.
+    uploads: Mutex<BTreeMap<(String, u32, bool), Arc<Upload>>>,
     archiving: Admission,
     uploading: Arc<Admission>,
 }
@@ -114,7 +115,8 @@ struct Failure {
 
 impl From<anyhow::Error> for Failure {
     fn from(error: anyhow::Error) -> Self {
-        let lasting = error.downcast_ref::<BackupError>().is_some_and(BackupError::is_lasting);
+        let lasting = error.downcast_ref::<BackupError>().is_some_and(BackupError::is_lasting)
+            || error.is::<Lost>();
         Self { reason: format!("{error:#}"), lasting }
     }
 }
@@ -261,5 +263,12 @@ fn shard_part(part: v1::BackupPart) -> ShardPart {
         sha256: part.sha256,
         key_id: part.key_id,
         founding: part.founding,
+        tail: part.tail.map(
+            |v1::BackupTail { object, stored_bytes, key_id, is_lost }| match is_lost {
+                true => Tail::Lost,
+                false if object.is_empty() => Tail::Empty,
+                false => Tail::Stored { object, stored_bytes, key_id },
+            },
+        ),
     }
 }

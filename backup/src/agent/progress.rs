@@ -18,6 +18,8 @@ pub(super) const ENOUGH: Duration = Duration::from_secs(10);
 pub struct ArchiveProgress {
     /// Up to where the log is archived, and when that was last heard.
     archived: Mutex<Option<(LogIndex, Duration)>>,
+    /// The checkpoint of a backup that still lacks its tail, and when it was taken.
+    backed_up: Mutex<Option<(LogIndex, Duration)>>,
     pub(super) piece_size: PieceSize,
     /// The damaged entry at which archiving has failed last; 0: none.
     pub(super) unarchivable: AtomicU64,
@@ -37,10 +39,15 @@ impl ArchiveProgress {
         }
     }
 
-    /// What whoever archives the log has already; `None`: nobody does any more.
+    /// A backup needs the log after this entry; `None`: no longer.
+    pub(super) fn keep_for_backup(&self, index: Option<LogIndex>) {
+        *lock(&self.backed_up) = index.map(|index| (index, holdfast_platform::clock::monotonic()));
+    }
+
+    /// Up to where neither the archive nor a backup needs the log; `None`: they need none of it.
     pub fn archived(&self, now: Duration) -> Option<LogIndex> {
-        let noted = *lock(&self.archived);
-        noted.filter(|(_, at)| now < *at + ARCHIVE_SILENCE_MAX).map(|(index, _)| index)
+        let noted = [&self.archived, &self.backed_up].into_iter().filter_map(|it| *lock(it));
+        noted.filter(|(_, at)| now < *at + ARCHIVE_SILENCE_MAX).map(|(index, _)| index).min()
     }
 }
 
@@ -125,5 +132,16 @@ mod tests {
         archive.renew_archived(now + half);
         let kept = [2, 3].map(|halves| archive.archived(now + half * halves));
         assert_eq!(kept, [Some(LogIndex(7)), None]);
+    }
+
+    #[test]
+    fn it_is_kept_for_a_backup_with_the_archive_or_without() {
+        let (archive, now) = (ArchiveProgress::default(), holdfast_platform::clock::monotonic());
+        archive.keep_for_backup(Some(LogIndex(5)));
+        assert_eq!(archive.archived(now), Some(LogIndex(5)));
+        archive.note_archived(LogIndex(7));
+        assert_eq!(archive.archived(now), Some(LogIndex(5)));
+        archive.keep_for_backup(None);
+        assert_eq!(archive.archived(now), Some(LogIndex(7)));
     }
 }

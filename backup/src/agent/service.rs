@@ -1,11 +1,12 @@
 //! The backup store as the dashboard uses it. Sentinels have neither the store nor its keys, so they ask any node that does.
 
-use super::Backups;
+use super::{Backups, verify};
 use crate::deletion::{self, NotDeleted};
-use crate::export::{self, RdbFile};
+use crate::export::{Contents, RdbFile};
 use crate::rebuild::Vault;
 use crate::search::{Found, Wanted};
 use crate::{BackupError, Manifest, Store};
+use anyhow::ensure;
 use holdfast_proto::v1;
 use holdfast_proto::v1::backup_store_server::BackupStore;
 use std::collections::BTreeMap;
@@ -25,7 +26,7 @@ const FOUND_MAX: usize = 100;
 /// Clients go first.
 const NICE: i32 = 5;
 
-/// Downloads and searches at once: each takes a core, and the memory of one key or log entry.
+/// Downloads and searches at once: each takes a core, and the memory of one key or log entry, or of a shard that fits.
 static READERS: Semaphore = Semaphore::const_new(2);
 
 type Answer<T> = Result<Response<T>, Status>;
@@ -92,9 +93,10 @@ impl BackupStore for StoreService {
         let vault = Vault::new(self.backups.config()?).map_err(failed)?;
         let (sender, chunks) = mpsc::channel(CHUNKS_AHEAD);
         read_in_background(move || {
-            let mut file = RdbFile::new(Chunks(sender.clone()), manifest.begun_ms);
-            let written = export::read(&vault, &manifest, |item| file.add(item));
-            if let Err(error) = written.and_then(|()| Ok(file.finish()?)) {
+            let written = download(&vault, &manifest, Chunks(sender.clone()));
+            // What this thread has freed serves no other.
+            holdfast_memory::trim();
+            if let Err(error) = written {
                 // The receiver must not take a part for the whole, unless it has gone.
                 let _ = sender.blocking_send(Err(failed(error)));
             }
@@ -133,6 +135,18 @@ impl StoreService {
         let store = Store::open(self.backups.config()?).map_err(failed)?;
         Ok((store, self.backups.cluster_id.clone()))
     }
+}
+
+fn download(vault: &Vault, manifest: &Manifest, chunks: Chunks) -> anyhow::Result<()> {
+    let (contents, id) = (Contents::open(vault, manifest)?, &manifest.id);
+    ensure!(
+        contents.loaded().all(verify::fits),
+        "this node has too little memory to finish the backup's transactions: use `holdfast backup download {id}`"
+    );
+    let mut file = RdbFile::new(chunks, manifest.begun_ms);
+    contents.read(|item| file.add(item))?;
+    file.finish()?;
+    Ok(())
 }
 
 /// On a thread of its own, which may wait for a slow receiver without holding up the node's end.
@@ -187,7 +201,7 @@ fn logged(found: &Found) -> v1::LoggedCommand {
     v1::LoggedCommand {
         entry: found.entry(),
         time_ms: found.at_ms,
-        database: found.database.into(),
+        database: found.command.database.into(),
         command: found.command.text(),
         user: found.command.user.clone(),
     }

@@ -1,10 +1,12 @@
-//! Stores the checkpoint of one shard.
+//! Stores the checkpoint of one shard, or its [tail](crate::transactions::tail).
 //!
 //! A request is answered at once and carried out in the background; the same request again tells how it goes. What
 //! this process was doing when it died is begun anew by whoever is asked next, under another name: what an
 //! upload that nobody waits for leaves behind is in the backup's directory and goes with it.
 
 use super::{Backups, Checkpoint, Failure, Replica, archiver};
+use crate::archive::Heading;
+use crate::transactions::tail::TailReader;
 use crate::{BackupError, KeyRing, SharedStore, manifest, retention, transfer};
 use anyhow::{Context, bail, ensure};
 use holdfast_memory::pool::Admission;
@@ -43,7 +45,7 @@ impl Backups {
         request: v1::StoreShardRequest,
     ) -> Result<v1::StoreShardReply, Status> {
         let store = Arc::clone(self.store()?);
-        let key = (request.backup, request.shard);
+        let key = (request.backup, request.shard, request.tail_of.is_some());
         let mut uploads = lock(&self.uploads);
         if let Some(upload) = uploads.get(&key) {
             let result = lock(&upload.result).clone();
@@ -61,7 +63,7 @@ impl Backups {
             return Ok(v1::StoreShardReply { done_bytes, total_bytes, part });
         }
         // Nobody asks about an earlier backup any more.
-        uploads.retain(|(backup, _), _| *backup == key.0);
+        uploads.retain(|(backup, ..), _| *backup == key.0);
         let upload = Arc::new(Upload::default());
         uploads.insert(key.clone(), Arc::clone(&upload));
         let job = Job {
@@ -71,11 +73,15 @@ impl Backups {
             backup: key.0,
             min_index: LogIndex(request.min_index),
             slots_epoch: request.slots_epoch,
+            keeps_log: request.keeps_log,
             replica,
             admission: Arc::clone(&self.uploading),
         };
         tokio::spawn(async move {
-            let stored = job.run(&upload).await;
+            let stored = match request.tail_of {
+                None => job.store_checkpoint(&upload).await,
+                Some(part) => job.store_tail(part, request.tail_until_ms).await,
+            };
             let shard = job.replica.shard();
             if let Err(error) = &stored {
                 tracing::warn!(%shard, backup = job.backup, "storing failed: {error:#}");
@@ -96,15 +102,19 @@ struct Job {
     min_index: LogIndex,
     /// Of the shard, as the sentinels know it.
     slots_epoch: Option<u64>,
+    keeps_log: bool,
     replica: Arc<dyn Replica>,
 }
 
 impl Job {
-    async fn run(&self, upload: &Upload) -> anyhow::Result<v1::BackupPart> {
+    async fn store_checkpoint(&self, upload: &Upload) -> anyhow::Result<v1::BackupPart> {
         // Before any work: what is wrong with the configuration shows at once.
         let store = self.store.open()?;
         let keys = KeyRing::load(&self.store.config().key_file)?;
+        self.catch_up().await?;
+        let clock_ahead_ms = self.replica.state().clock_ahead_ms;
         let index = self.checkpoint().await?;
+        self.replica.archive().keep_for_backup(self.keeps_log.then_some(index));
         // Or the backup would lack the keys that have gone, and count as whole.
         let slots_epoch = self.replica.state().slots_epoch;
         ensure!(
@@ -116,9 +126,7 @@ impl Job {
             self.replica.open_checkpoint(index)?;
         let term = self.term_at(index).await?;
         upload.total_bytes.store(len_bytes, Ordering::Relaxed);
-        let unique = to_hex(&random::bytes::<4>());
-        let object = format!("shard-{shard}-{unique}.rdb.zst.enc");
-        let name = format!("{}/{object}", manifest::folder(&self.cluster_id, &self.backup));
+        let (object, name) = self.new_object("rdb");
         let done = Arc::clone(&upload.done_bytes);
         // Only now, so that the shards' checkpoints are of about the same moment.
         let _inside = self.admission.enter().await;
@@ -156,17 +164,73 @@ impl Job {
             stored_ms: 0,
             term: term.map_or(0, |term| term.0),
             founding: self.replica.founding(),
+            clock_ahead_ms,
+            tail: None,
         })
     }
 
-    /// Has a checkpoint taken that contains everything up to the wanted entry.
-    async fn checkpoint(&self) -> anyhow::Result<LogIndex> {
+    async fn store_tail(
+        &self,
+        checkpoint: v1::BackupPart,
+        until_ms: u64,
+    ) -> anyhow::Result<v1::BackupPart> {
+        let store = self.store.open()?;
+        let keys = KeyRing::load(&self.store.config().key_file)?;
+        self.catch_up().await?;
+        let _inside = self.admission.enter().await;
+        let mut tail = v1::BackupTail::default();
+        if let Some(reader) = self.open_tail(checkpoint.clone(), until_ms).await? {
+            let (object, name) = self.new_object("log");
+            let (content, len) = (transfer::Content::Log, reader.len_bytes);
+            let stored =
+                transfer::upload(&store, &keys, &name, content, len, reader, Arc::default())
+                    .await?;
+            (tail.object, tail.stored_bytes, tail.key_id) =
+                (object, stored.bytes, keys.current().id());
+        }
+        self.replica.archive().keep_for_backup(None);
+        Ok(v1::BackupPart { tail: Some(tail), ..checkpoint })
+    }
+
+    async fn open_tail(
+        &self,
+        checkpoint: v1::BackupPart,
+        until_ms: u64,
+    ) -> anyhow::Result<Option<TailReader>> {
+        let (replica, end) = (Arc::clone(&self.replica), (self.min_index, until_ms));
+        let engine = replica.engine().context("the replica is being opened")?;
+        let ahead_ms = replica.state().clock_ahead_ms;
+        let heading = Heading::new(checkpoint.shard, engine.databases, engine.hash_seed, ahead_ms);
+        let opened = tokio::task::spawn_blocking(move || {
+            let (stored, mut reader) = replica.load_log()?;
+            reader.refuse_beyond(archiver::entry_bytes_max);
+            let stored = stored.context("there is no log")?;
+            TailReader::open((&stored, reader), &heading, &checkpoint, end)
+        });
+        opened.await.context("look into the log")?
+    }
+
+    /// A name in the backup's folder, and the whole name.
+    fn new_object(&self, kind: &str) -> (String, String) {
+        let (shard, unique) = (self.replica.shard().0, to_hex(&random::bytes::<4>()));
+        let object = format!("shard-{shard}-{unique}.{kind}.zst.enc");
+        let name = format!("{}/{object}", manifest::folder(&self.cluster_id, &self.backup));
+        (object, name)
+    }
+
+    /// Waits until the wanted entry is applied.
+    async fn catch_up(&self) -> anyhow::Result<()> {
         let deadline = clock::monotonic() + CATCH_UP_TIMEOUT;
         while self.replica.state().applied < self.min_index {
             ensure!(clock::monotonic() < deadline, "the replica is too far behind its primary");
             ensure!(!self.replica.state().is_closed, "the replica was closed");
             tokio::time::sleep(LOOK_EVERY).await;
         }
+        Ok(())
+    }
+
+    /// Has a checkpoint taken that contains everything up to the wanted entry.
+    async fn checkpoint(&self) -> anyhow::Result<LogIndex> {
         // The first answer may be about a checkpoint that was under way already.
         for _ in 0..2 {
             let taken = self.replica.take_checkpoint();

@@ -72,6 +72,10 @@ fn prove_parts(vault: &Vault, manifest: &Manifest) -> anyhow::Result<()> {
         if let Some(keys) = keys {
             ensure!(keys == part.keys, "{name} has {keys} keys, not {}", part.keys);
         }
+        if let Some(tail) = part.tail_object() {
+            let name = manifest.name_of(tail.file);
+            io::copy(&mut vault.open(&name)?, &mut io::sink()).context(name)?;
+        }
         let proof = if keys.is_some() && fits(part) {
             drill::run(vault, manifest, part, &has_room())?
         } else {
@@ -105,7 +109,7 @@ fn count_keys(file: impl Read, unused: impl Fn() -> Option<u64>) -> anyhow::Resu
 }
 
 /// Generously: values may be compressed in a checkpoint, and this node's replicas must not run short.
-fn fits(part: &ShardPart) -> bool {
+pub(super) fn fits(part: &ShardPart) -> bool {
     let needed = part.bytes.saturating_mul(8).saturating_add(part.keys.saturating_mul(200));
     memory::unused().is_some_and(|unused| needed < unused)
 }

@@ -72,7 +72,7 @@ fn of_backup(backup: &Manifest, logs: &BTreeMap<u32, ShardLog>) -> Base {
         until_ms = until_ms.min(archived.until_ms(&chain, part.index, part.time_ms));
         log.insert(part.shard, chain);
     }
-    let from_ms = backup.shards.iter().map(|part| part.time_ms).max().unwrap_or_default();
+    let from_ms = backup.moment_ms();
     // Without a log, a backup is the state of its own moments only.
     let span = Span { from_ms, until_ms: until_ms.max(from_ms) };
     Base { backup: Some(backup.clone()), log, span }
@@ -165,6 +165,7 @@ mod tests {
             sha256: String::new(),
             key_id: String::new(),
             founding: String::new(),
+            tail: None,
         };
         Manifest {
             format: FORMAT,

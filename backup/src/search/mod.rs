@@ -10,7 +10,7 @@ use anyhow::{Context, ensure};
 use holdfast_engine::replay::records;
 use std::collections::{BTreeMap, VecDeque};
 
-/// The parts of one command that went to several shards are this close.
+/// The parts of one command that went to several shards outside of a transaction are this close.
 const PARTS_WITHIN_MS: u64 = 1000;
 
 /// What is looked for.
@@ -25,7 +25,7 @@ pub struct Wanted {
 }
 
 impl Wanted {
-    /// The last ones, oldest first; of a command that went to several shards the first part. Days of log take long to read, so
+    /// The last ones, oldest first; a transaction over shards once, at its first part. Days of log take long to read, so
     /// it ends early once `is_awaited` says no.
     pub fn look(
         &self,
@@ -55,8 +55,12 @@ impl Wanted {
         }
         all.sort_by_key(|found: &Found| (found.at_ms, found.shard, found.index, found.record));
         let mut found: Vec<Found> = Vec::new();
+        let mut listed_at: BTreeMap<_, usize> = BTreeMap::new();
         for one in all {
-            if !found.iter().rev().take(64).any(|other| one.is_part_of(other)) {
+            if let Some(at) = one.transaction.and_then(|name| listed_at.get(&name)) {
+                found[*at].command.join(one.command);
+            } else if !found.iter().rev().take(64).any(|other| one.is_part_of(other)) {
+                listed_at.extend(one.transaction.map(|name| (name, found.len())));
                 found.push(one);
             }
         }
@@ -84,13 +88,15 @@ impl Wanted {
             if last.len() == self.limit {
                 last.pop_front();
             }
+            let transaction = record.rounds().next().map(|(id, _)| id);
             last.push_back(Found {
                 shard,
                 index: entry.index,
                 record: record.number,
                 at_ms,
-                database: record.header.db,
-                worker: record.header.worker.0,
+                // Any worker may have finished a transaction.
+                worker: transaction.map_or(record.header.worker.0, |id| id.worker),
+                transaction: transaction.map(|id| id.name()),
                 command,
             });
         }
@@ -109,8 +115,9 @@ pub struct Found {
     pub index: u64,
     pub record: u32,
     pub at_ms: u64,
-    pub database: u16,
     pub worker: u64,
+    /// Names the transaction over shards that it is a part of.
+    transaction: Option<(u64, u64)>,
     pub command: Command,
 }
 
@@ -121,7 +128,8 @@ impl Found {
     }
 
     fn is_part_of(&self, other: &Self) -> bool {
-        self.worker == other.worker
+        self.transaction.is_none()
+            && self.worker == other.worker
             && self.shard != other.shard
             && self.command == other.command
             && self.at_ms - other.at_ms <= PARTS_WITHIN_MS

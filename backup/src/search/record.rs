@@ -9,6 +9,8 @@ use smallvec::SmallVec;
 
 /// These concern every key of a database.
 const ALL_KEYS: [&str; 3] = ["flushall", "flushdb", "swapdb"];
+/// Each shard gets only its own keys of these.
+const DIVIDED: [&str; 3] = ["del", "unlink", "mset"];
 /// Of a command that is shown.
 const ARGUMENTS_SHOWN: usize = 4;
 const CHARACTERS_SHOWN: usize = 40;
@@ -18,41 +20,43 @@ const CHARACTERS_SHOWN: usize = 40;
 pub struct Command {
     /// Whose rights it had, where the log says so.
     pub user: Option<String>,
+    pub database: u16,
     args: Vec<Vec<u8>>,
 }
 
 impl Command {
     /// The commands of a record: the writes of a transaction or script, and none of the shard's own.
     pub fn of(record: &Record<'_>) -> Vec<Self> {
+        let one = |(database, body)| Self::parse(database, body).map(|(one, _)| one);
+        let database = record.header.db;
         match record.header.op {
             RecordOp::Effects => {
-                let calls = holdfast_engine::replay::calls(record.body);
-                calls.filter_map(|(_, call)| Self::parse(call)).map(|(one, _)| one).collect()
+                holdfast_engine::replay::calls(record.body).filter_map(one).collect()
             }
             _ if record.header.worker == WorkerId::SHARD => Vec::new(),
-            RecordOp::Command => Self::parse(record.body).map(|(one, _)| one).into_iter().collect(),
-            RecordOp::Exec => Self::of_transaction(record.body).unwrap_or_default(),
+            RecordOp::Command => one((database, record.body)).into_iter().collect(),
+            RecordOp::Exec => Self::of_transaction(database, record.body).unwrap_or_default(),
             _ => Vec::new(),
         }
     }
 
-    fn parse(body: &[u8]) -> Option<(Self, usize)> {
+    fn parse(database: u16, body: &[u8]) -> Option<(Self, usize)> {
         let mut args: SmallVec<&[u8], 8> = SmallVec::new();
         let len = parse_array(body, &mut args).ok()?;
         let (caller, args) = acl::split_caller(&args);
         let user = caller.map(|caller| String::from_utf8_lossy(caller.name).into_owned());
         let args: Vec<_> = args.iter().map(|arg| arg.to_vec()).collect();
-        (!args.is_empty()).then_some((Self { user, args }, len))
+        (!args.is_empty()).then_some((Self { user, database, args }, len))
     }
 
     /// Behind the watched keys, as [`RecordOp::Exec`] has them.
-    fn of_transaction(body: &[u8]) -> Option<Vec<Self>> {
+    fn of_transaction(database: u16, body: &[u8]) -> Option<Vec<Self>> {
         let (watched, rest) = body.split_first_chunk::<2>()?;
         let rest = rest.get(usize::from(u16::from_le_bytes(*watched)) * 12..)?;
         let (count, mut rest) = rest.split_first_chunk::<4>()?;
         let mut commands = Vec::new();
         for _ in 0..u32::from_le_bytes(*count) {
-            let (command, len) = Self::parse(rest)?;
+            let (command, len) = Self::parse(database, rest)?;
             commands.push(command);
             rest = &rest[len..];
         }
@@ -62,6 +66,19 @@ impl Command {
     /// In lower case.
     pub fn name(&self) -> String {
         String::from_utf8_lossy(&self.args[0]).to_ascii_lowercase()
+    }
+
+    /// Whether the two may be pieces of one command whose keys were divided among the shards.
+    pub fn is_divided_like(&self, other: &Self) -> bool {
+        let name = self.name();
+        self.database == other.database && name == other.name() && DIVIDED.contains(&name.as_str())
+    }
+
+    /// Adds the keys of another shard's piece of the same command.
+    pub(super) fn join(&mut self, piece: Self) {
+        if self.is_divided_like(&piece) {
+            self.args.extend(piece.args.into_iter().skip(1));
+        }
     }
 
     /// Whether it concerns a key that matches the pattern.

@@ -216,9 +216,9 @@ impl Store {
     /// Objects that are not there, or not as long as the manifest says, in words.
     pub async fn missing(&self, manifest: &Manifest) -> Result<Vec<String>, BackupError> {
         let objects = self.objects(&manifest::folder(&manifest.cluster_id, &manifest.id)).await?;
-        let wrong = manifest.shards.iter().filter_map(|part| {
-            let (name, wanted) = (manifest.object_name(part), part.stored_bytes);
-            match objects.iter().find(|object| object.name == part.object).map(|it| it.bytes) {
+        let wrong = manifest.objects().filter_map(|listed| {
+            let (name, wanted) = (manifest.name_of(listed.file), listed.stored_bytes);
+            match objects.iter().find(|object| object.name == listed.file).map(|it| it.bytes) {
                 Some(bytes) if bytes == wanted => None,
                 Some(bytes) => Some(format!("{name} has {bytes} bytes, not {wanted}")),
                 None => Some(format!("{name} is missing")),

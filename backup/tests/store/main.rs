@@ -159,6 +159,7 @@ fn manifest() -> Manifest {
         sha256: String::new(),
         key_id: String::new(),
         founding: String::new(),
+        tail: None,
     };
     Manifest {
         format: FORMAT,

@@ -1,6 +1,9 @@
 //! Has the nodes store a backup: one replica of each shard, followers where there are, then the manifest.
 //!
-//! What is done is in the metadata, so whichever sentinel leads goes on; what is only under way is asked for
+//! The checkpoints are of different moments. So that transactions over shards are whole, each gets a *tail* once all are
+//! stored: its log up to the moment of the latest one.
+//!
+//! The checkpoints that are stored are in the metadata, so whichever sentinel leads goes on; everything else is asked for
 //! again. Nodes answer at once and store in the background.
 
 use holdfast_proto::ids::{NodeId, ShardId};
@@ -11,6 +14,7 @@ use holdfast_proto::v1;
 
 use super::metadata::Command;
 use super::metadata::backups::{BackupChange, BackupStep, Backups, EndBackup, StorePart};
+use super::metadata::command::RecordEvent;
 use super::view::ClusterView;
 
 /// How often a node is asked how it goes.
@@ -20,8 +24,9 @@ const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// Attempts, on different nodes where there are several. A store that is away for a moment is waited for
 /// by the nodes themselves.
 const ATTEMPTS: u32 = 4;
-/// Stands for the manifest among the shards.
-const MANIFEST: u32 = 0;
+/// From the storing of the last checkpoint until primaries are asked where their logs end. By then all clocks have passed its
+/// moment, so no later entry belongs in a tail.
+const TAILS_AFTER: Duration = Duration::from_millis(200);
 
 /// What a node is to do.
 #[derive(Clone, Debug, PartialEq)]
@@ -39,6 +44,7 @@ pub enum Task {
         shard: ShardId,
         primary: NodeId,
         min_index: Option<u64>,
+        content: Content,
     },
     Manifest {
         backup: v1::Backup,
@@ -47,12 +53,42 @@ pub enum Task {
 }
 
 impl Task {
-    fn key(&self) -> ShardId {
+    fn key(&self) -> Key {
         match self {
-            Self::Shard { shard, .. } => *shard,
-            Self::Manifest { .. } => ShardId(MANIFEST),
+            Self::Shard { shard, content, .. } => content.key(*shard),
+            Self::Manifest { .. } => Key::Manifest,
         }
     }
+}
+
+/// What is to be stored of a shard.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Content {
+    /// `keeps_log`: its tail will be asked for.
+    Checkpoint {
+        keeps_log: bool,
+    },
+    Tail {
+        of: Box<v1::BackupPart>,
+        until_ms: u64,
+    },
+}
+
+impl Content {
+    fn key(&self, shard: ShardId) -> Key {
+        match self {
+            Self::Checkpoint { .. } => Key::Checkpoint(shard),
+            Self::Tail { .. } => Key::Tail(shard),
+        }
+    }
+}
+
+/// Names an [`Attempt`].
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Key {
+    Checkpoint(ShardId),
+    Tail(ShardId),
+    Manifest,
 }
 
 /// What became of an order.
@@ -72,7 +108,7 @@ pub enum Answer {
     },
 }
 
-/// How one shard, or the manifest, is coming on.
+/// How a checkpoint, a tail or the manifest is coming on.
 #[derive(Default)]
 struct Attempt {
     node: NodeId,
@@ -97,7 +133,8 @@ struct Attempt {
 #[derive(Default)]
 pub struct Conductor {
     number: u64,
-    attempts: BTreeMap<ShardId, Attempt>,
+    attempts: BTreeMap<Key, Attempt>,
+    tails: BTreeMap<ShardId, v1::BackupTail>,
 }
 
 impl Conductor {
@@ -108,16 +145,43 @@ impl Conductor {
             return Vec::new();
         };
         if self.number != backup.number {
-            *self = Self { number: backup.number, attempts: BTreeMap::new() };
+            *self = Self { number: backup.number, ..Self::default() };
         }
         let stored = |shard: ShardId| backup.parts.iter().any(|part| part.shard == shard.0);
         let missing: Vec<&v1::ShardInfo> =
             view.topology.shards.iter().filter(|shard| !stored(shard.id())).collect();
-        self.attempts.retain(|shard, _| !stored(*shard));
+        self.attempts.retain(|key, _| !matches!(key, Key::Checkpoint(shard) if stored(*shard)));
+        let has_tails = view.topology.has_transactions() && view.topology.shards.len() > 1;
+        let checkpoint = |shard| (shard, Content::Checkpoint { keeps_log: has_tails });
+        let mut missing: Vec<_> = missing.into_iter().map(checkpoint).collect();
+        if missing.is_empty() && has_tails {
+            missing = self.missing_tails(now, backup, view);
+        }
         if missing.is_empty() {
             return self.manifest(now, backup, view).into_iter().collect();
         }
-        missing.into_iter().filter_map(|shard| self.shard(now, backup, shard, view)).collect()
+        let order = |(shard, content)| self.shard(now, backup, shard, content, view);
+        missing.into_iter().filter_map(order).collect()
+    }
+
+    fn missing_tails<'a>(
+        &mut self,
+        now: Duration,
+        backup: &v1::Backup,
+        view: &'a ClusterView,
+    ) -> Vec<(&'a v1::ShardInfo, Content)> {
+        let until_ms = backup.parts.iter().map(|part| part.time_ms).max().unwrap_or_default();
+        let mut missing = Vec::new();
+        for part in &backup.parts {
+            let shard = view.shard(ShardId(part.shard));
+            let Some(shard) = shard.filter(|it| !self.tails.contains_key(&it.id())) else {
+                continue;
+            };
+            let first = || Attempt { next: now + TAILS_AFTER, ..Attempt::default() };
+            self.attempts.entry(Key::Tail(shard.id())).or_insert_with(first);
+            missing.push((shard, Content::Tail { of: Box::new(part.clone()), until_ms }));
+        }
+        missing
     }
 
     fn shard(
@@ -125,9 +189,11 @@ impl Conductor {
         now: Duration,
         backup: &v1::Backup,
         shard: &v1::ShardInfo,
+        content: Content,
         view: &ClusterView,
     ) -> Option<Order> {
-        if !self.attempts.entry(shard.id()).or_default().is_due(now) {
+        let key = content.key(shard.id());
+        if !self.attempts.entry(key).or_default().is_due(now) {
             return None;
         }
         let primary = view.serving(shard.id())?.node;
@@ -140,16 +206,22 @@ impl Conductor {
         let is_right = |replica: &&v1::ReplicaInfo| !odd.contains(&replica.raft_id());
         let voters = view.live_voters(shard).map(|(replica, _)| replica);
         let mut nodes: Vec<NodeId> = voters.filter(is_right).map(v1::ReplicaInfo::node).collect();
-        // Followers first, and not all shards from the same node.
-        nodes.sort_by_key(|node| (*node == primary, self.load(*node, shard.id()), *node));
-        let attempt = self.attempts.entry(shard.id()).or_default();
+        match &content {
+            // Followers first, and not all shards from the same node.
+            Content::Checkpoint { .. } => {
+                nodes.sort_by_key(|node| (*node == primary, self.load(*node, key), *node));
+            }
+            // First the one that has kept the log for it.
+            Content::Tail { of, .. } => nodes.sort_by_key(|node| (node.0 != of.node, *node)),
+        }
+        let attempt = self.attempts.entry(key).or_default();
         let node = attempt.choose(&nodes, view)?;
         let recovery = shard.recovery.as_ref().map_or(0, |recovery| recovery.number);
         if std::mem::replace(&mut attempt.recovery, recovery) != recovery {
             attempt.min_index = None;
         }
         let (backup, min_index) = (backup.id.clone(), attempt.min_index);
-        let task = Task::Shard { backup, shard: shard.id(), primary, min_index };
+        let task = Task::Shard { backup, shard: shard.id(), primary, min_index, content };
         Some(Order { number: self.number, node, task })
     }
 
@@ -159,7 +231,7 @@ impl Conductor {
         backup: &v1::Backup,
         view: &ClusterView,
     ) -> Option<Order> {
-        let attempt = self.attempts.entry(ShardId(MANIFEST)).or_default();
+        let attempt = self.attempts.entry(Key::Manifest).or_default();
         if !attempt.is_due(now) {
             return None;
         }
@@ -167,21 +239,24 @@ impl Conductor {
             view.nodes.keys().copied().filter(|node| view.is_live(*node)).collect();
         let node = attempt.choose(&nodes, view)?;
         let databases = view.topology.spec.as_ref().map_or(0, |spec| spec.databases);
-        let task = Task::Manifest { backup: backup.clone(), databases };
-        Some(Order { number: self.number, node, task })
+        let mut backup = backup.clone();
+        for part in &mut backup.parts {
+            part.tail = self.tails.get(&ShardId(part.shard)).cloned();
+        }
+        Some(Order { number: self.number, node, task: Task::Manifest { backup, databases } })
     }
 
     /// Counts it as a failure if a node has restarted at its work: the backup may be what ends it, and then would end one after
     /// the other for ever. Returns what is to be recorded.
     pub fn heed_restarts(&mut self, view: &ClusterView) -> Option<Command> {
-        for (shard, attempt) in &mut self.attempts {
+        for (key, attempt) in &mut self.attempts {
             let has_restarted = |(node, begun_in): &(&NodeId, &u64)| {
                 view.nodes.get(node).is_some_and(|now| now.incarnation > **begun_in)
             };
             let Some((&node, _)) = attempt.begun.iter().find(has_restarted) else { continue };
             attempt.begun.remove(&node);
             attempt.failures += 1;
-            attempt.trouble = trouble(*shard, node, "it has restarted meanwhile");
+            attempt.trouble = trouble(*key, node, "it has restarted meanwhile");
             if attempt.failures >= ATTEMPTS {
                 let end = EndBackup { number: self.number, error: attempt.trouble.clone() };
                 return Some(Command::Backup(BackupChange { step: Some(BackupStep::End(end)) }));
@@ -191,14 +266,15 @@ impl Conductor {
     }
 
     /// How many other shards a node stores.
-    fn load(&self, node: NodeId, besides: ShardId) -> usize {
-        let busy = self.attempts.iter().filter(|(shard, _)| **shard != besides);
+    fn load(&self, node: NodeId, besides: Key) -> usize {
+        let busy = self.attempts.iter().filter(|(key, _)| **key != besides);
         busy.filter(|(_, attempt)| attempt.node == node).count()
     }
 
     /// Takes what a node said; returns what is to be recorded.
     pub fn answered(&mut self, now: Duration, order: &Order, answer: Answer) -> Option<Command> {
-        let attempt = self.attempts.get_mut(&order.task.key())?;
+        let key = order.task.key();
+        let attempt = self.attempts.get_mut(&key)?;
         if order.number != self.number {
             return None;
         }
@@ -211,12 +287,29 @@ impl Conductor {
                 (attempt.done_bytes, attempt.total_bytes) = (done_bytes, total_bytes);
                 return None;
             }
+            Answer::Stored(part) if let Key::Tail(shard) = key => {
+                self.end_tail(shard, part.tail.unwrap_or_else(lost_tail));
+                return None;
+            }
             Answer::Stored(part) => BackupStep::Store(StorePart { number, part: Some(*part) }),
             Answer::ManifestStored => BackupStep::End(EndBackup { number, error: String::new() }),
             Answer::Failed { reason, lasting } => {
-                let error = trouble(order.task.key(), order.node, &reason);
+                let error = trouble(key, order.node, &reason);
                 if !attempt.fail(now, &error, lasting) {
                     return None;
+                }
+                // A backup with a torn transaction is better than none, and the next one might fare no better.
+                if lasting
+                    && let Task::Shard { backup, shard, content: Content::Tail { .. }, .. } =
+                        &order.task
+                {
+                    self.end_tail(*shard, lost_tail());
+                    let text = format!(
+                        "backup {backup} may hold only parts of some transactions over shards: {error}"
+                    );
+                    let event =
+                        RecordEvent { kind: "backup-torn".to_owned(), text, ..Default::default() };
+                    return Some(Command::RecordEvent(event));
                 }
                 BackupStep::End(EndBackup { number, error })
             }
@@ -224,9 +317,17 @@ impl Conductor {
         Some(Command::Backup(BackupChange { step: Some(step) }))
     }
 
+    fn end_tail(&mut self, shard: ShardId, tail: v1::BackupTail) {
+        self.attempts.remove(&Key::Tail(shard));
+        self.tails.insert(shard, tail);
+    }
+
     /// For people who wait.
     pub fn progress(&self) -> Vec<v1::BackupProgress> {
-        let shards = self.attempts.iter().filter(|(shard, _)| **shard != ShardId(MANIFEST));
+        let shards = self.attempts.iter().filter_map(|(key, attempt)| match key {
+            Key::Checkpoint(shard) | Key::Tail(shard) => Some((shard, attempt)),
+            Key::Manifest => None,
+        });
         let progress = shards.map(|(shard, attempt)| v1::BackupProgress {
             shard: shard.0,
             node: attempt.node.0,
@@ -238,10 +339,15 @@ impl Conductor {
     }
 }
 
-fn trouble(shard: ShardId, node: NodeId, reason: &str) -> String {
-    match shard {
-        ShardId(MANIFEST) => format!("the manifest, node {node:#}: {reason}"),
-        shard => format!("shard {shard:#}, node {node:#}: {reason}"),
+fn lost_tail() -> v1::BackupTail {
+    v1::BackupTail { is_lost: true, ..Default::default() }
+}
+
+fn trouble(key: Key, node: NodeId, reason: &str) -> String {
+    match key {
+        Key::Checkpoint(shard) => format!("shard {shard:#}, node {node:#}: {reason}"),
+        Key::Tail(shard) => format!("the log of shard {shard:#}, node {node:#}: {reason}"),
+        Key::Manifest => format!("the manifest, node {node:#}: {reason}"),
     }
 }
 
@@ -339,6 +445,73 @@ mod tests {
         assert_eq!(metadata.backups().under_way(), None);
         assert_eq!(metadata.backups().all()[0].error, "");
         assert!(conductor.step(ms(9000), metadata.backups(), &view).is_empty());
+    }
+
+    /// Two shards whose checkpoints node 3 has stored, at the moments 10 and 20.
+    fn with_checkpoints() -> (Metadata, ClusterView) {
+        let (mut metadata, mut view) = begun();
+        let topology = topology_mut(&mut view);
+        topology.level = holdfast_proto::level::TRANSACTIONS.into();
+        topology.shards.push(v1::ShardInfo { id: SHARD + 1, ..topology.shards[0].clone() });
+        for node in 1..=3 {
+            let mut both = reply(node);
+            both.replicas.push(v1::ReplicaStatus { shard: SHARD + 1, ..both.replicas[0].clone() });
+            view.heartbeat(ms(1000), both);
+        }
+        for (shard, time_ms) in [(SHARD, 10), (SHARD + 1, 20)] {
+            let part = Some(v1::BackupPart { shard, node: 3, time_ms, ..Default::default() });
+            let step = Some(BackupStep::Store(StorePart { number: 1, part }));
+            apply(&mut metadata, Command::Backup(BackupChange { step }));
+        }
+        (metadata, view)
+    }
+
+    fn tail(object: &str) -> Answer {
+        let tail = Some(v1::BackupTail { object: object.to_owned(), ..Default::default() });
+        Answer::Stored(Box::new(v1::BackupPart { tail, ..Default::default() }))
+    }
+
+    fn tails(orders: &[Order]) -> Vec<(String, bool)> {
+        let Task::Manifest { backup, .. } = &orders[0].task else { panic!("{orders:?}") };
+        backup
+            .parts
+            .iter()
+            .flat_map(|it| it.tail.clone())
+            .map(|it| (it.object, it.is_lost))
+            .collect()
+    }
+
+    #[test]
+    fn tails_lead_to_the_latest_checkpoint() {
+        let ((metadata, view), mut conductor) = (with_checkpoints(), Conductor::default());
+        assert_eq!(conductor.step(ms(0), metadata.backups(), &view), []);
+        let orders = conductor.step(TAILS_AFTER, metadata.backups(), &view);
+        assert_eq!(orders.len(), 2);
+        for (order, object) in orders.iter().zip(["a", "b"]) {
+            assert_eq!(order.node, NodeId(3));
+            assert_matches!(
+                order.task,
+                Task::Shard { min_index: None, content: Content::Tail { until_ms: 20, .. }, .. }
+            );
+            assert_eq!(conductor.answered(ms(900), order, tail(object)), None);
+        }
+        let orders = conductor.step(ms(900), metadata.backups(), &view);
+        assert_eq!(tails(&orders), [("a".to_owned(), false), ("b".to_owned(), false)]);
+    }
+
+    #[test]
+    fn a_tail_that_no_replica_has_is_told_of() {
+        let ((metadata, view), mut conductor) = (with_checkpoints(), Conductor::default());
+        conductor.step(ms(0), metadata.backups(), &view);
+        let mut orders = conductor.step(ms(900), metadata.backups(), &view);
+        conductor.answered(ms(900), &orders[1], tail("b"));
+        for node in [3, 1, 2] {
+            assert_eq!(orders[0].node, NodeId(node));
+            let told = conductor.answered(ms(900), &orders[0], failed("no log", true));
+            assert_eq!(matches!(told, Some(Command::RecordEvent(_))), node == 2);
+            orders = conductor.step(ms(900), metadata.backups(), &view);
+        }
+        assert_eq!(tails(&orders), [(String::new(), true), ("b".to_owned(), false)]);
     }
 
     #[test]

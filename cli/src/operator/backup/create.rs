@@ -1,6 +1,7 @@
 //! `holdfast backup create`: asks the sentinels for a backup and waits for it.
 
 use super::source::{Source, StoreArgs};
+use super::state::warn_if_torn;
 use crate::cluster::ClusterArgs;
 use crate::output::say;
 use crate::progress;
@@ -37,7 +38,13 @@ impl CreateArgs {
 
 pub(super) async fn run(args: &CreateArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
     args.check_limit(cluster).await?;
-    report(&make(cluster).await?, cluster);
+    let backup = make(cluster).await?;
+    report(&backup, cluster);
+    if let Ok(source) = Source::open(&StoreArgs::default(), cluster)
+        && let Ok(manifest) = source.find(Some(&backup.id)).await
+    {
+        warn_if_torn(&manifest);
+    }
     Ok(())
 }
 

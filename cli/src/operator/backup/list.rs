@@ -64,6 +64,7 @@ fn overview(manifest: &Manifest) -> serde_json::Value {
         "stored_bytes": manifest.stored_bytes(),
         "scheduled": manifest.scheduled,
         "shards": manifest.shards.len(),
+        "may_be_torn": manifest.may_be_torn(),
     })
 }
 
@@ -95,6 +96,7 @@ pub(super) fn show(manifest: &Manifest, cluster: &ClusterArgs) -> anyhow::Result
         ]);
     }
     say!("{rows}");
+    super::state::warn_if_torn(manifest);
     Ok(())
 }
 

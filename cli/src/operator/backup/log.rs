@@ -90,7 +90,7 @@ pub(super) async fn run(args: &LogArgs, cluster: &ClusterArgs) -> anyhow::Result
         rows.add_row([
             found.entry(),
             args.zone.show(found.at_ms),
-            found.database.to_string(),
+            found.command.database.to_string(),
             found.command.text(),
             found.command.user.clone().unwrap_or_default(),
             proxy(found),
@@ -106,7 +106,7 @@ fn to_json(found: &Found, proxy: &str) -> serde_json::Value {
     serde_json::json!({
         "entry": found.entry(),
         "time_ms": found.at_ms,
-        "database": found.database,
+        "database": found.command.database,
         "command": found.command.text(),
         "user": found.command.user,
         "proxy": proxy,

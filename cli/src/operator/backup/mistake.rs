@@ -2,21 +2,23 @@
 
 use super::past::Past;
 use super::source::Source;
-use anyhow::Context;
+use anyhow::{Context, bail};
 use holdfast_backup::Manifest;
 use holdfast_backup::archive::Part;
 use holdfast_backup::search::Command;
-use holdfast_engine::replay::{Record, records};
+use holdfast_backup::transactions::{Position, Rounds};
+use holdfast_engine::replay::{Record, Round, records};
 use holdfast_proto::ids::WorkerId;
+use holdfast_proto::{level, transaction};
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
-/// The parts of one command that went to several shards are this close together.
+/// The moments of two shards' entries differ by less, unless a clock was set.
+const SKEW_MS: u64 = 2_000;
+/// The parts of one command that was scattered over the shards are this close together.
 const PARTS_WITHIN_MS: u64 = 10_000;
-/// So are those of one whose keys were divided among the shards: there each part has other arguments.
+/// So are those of one whose keys were divided among them: there each part has other arguments.
 const DIVIDED_WITHIN_MS: u64 = 50;
-/// The commands whose keys are.
-const DIVIDED: [&str; 3] = ["del", "unlink", "mset"];
 
 /// `SHARD:INDEX:RECORD`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,9 +40,6 @@ impl FromStr for EntryName {
     }
 }
 
-/// An entry's index and the number of a record in it.
-type Position = (u64, u32);
-
 /// A command in the logs.
 #[derive(Clone, Debug)]
 pub(super) struct Mistake {
@@ -49,14 +48,41 @@ pub(super) struct Mistake {
     shard: u32,
     worker: WorkerId,
     commands: Vec<Command>,
+    /// Its entry's format version has no transactions over shards: a proxy sent each shard its part by itself.
+    may_be_scattered: bool,
+    /// It is a participant's part of this transaction, which has taken effect with its `Commit`.
+    finishes: Option<transaction::Id>,
     /// By shard, with the distance from `at_ms`.
     parts: BTreeMap<u32, (u64, Position)>,
+    /// Where shards end earlier than by their parts or the clock, so that other transactions are whole too.
+    ends: BTreeMap<u32, Position>,
+}
+
+/// Where and when a record was logged.
+#[derive(Clone, Copy)]
+struct Place {
+    shard: u32,
+    index: u64,
+    at_ms: u64,
+    level: u16,
 }
 
 impl Mistake {
-    fn new(shard: u32, index: u64, at_ms: u64, record: &Record<'_>) -> Self {
-        let parts = [(shard, (0, (index, record.number)))].into();
-        Self { at_ms, shard, worker: record.header.worker, commands: Command::of(record), parts }
+    fn new(Place { shard, index, at_ms, level }: Place, record: &Record<'_>) -> Self {
+        let commands = Command::of(record);
+        // A part that was aborted has no commands.
+        let finish =
+            record.rounds().find(|(_, round)| *round == Round::Finish && !commands.is_empty());
+        Self {
+            at_ms,
+            shard,
+            worker: record.header.worker,
+            commands,
+            may_be_scattered: level < level::TRANSACTIONS,
+            finishes: finish.map(|(id, _)| id),
+            parts: [(shard, (0, (index, record.number)))].into(),
+            ends: BTreeMap::new(),
+        }
     }
 
     /// Looks the entry up.
@@ -65,10 +91,12 @@ impl Mistake {
         let EntryName { shard, index, record: number } = name;
         let reading = move || {
             let mut found = None;
-            let has_it = |part: &Part| (part.first..=part.last).contains(&index);
-            visit(&source, &past, shard, has_it, |at, at_ms, record| {
-                if (at, record.number) == (index, number) {
-                    found = Some(Self::new(shard, index, at_ms, record));
+            let has_it = |(of, part): &(u32, Part)| {
+                *of == shard && (part.first..=part.last).contains(&index)
+            };
+            visit(&source, &past, all_parts(&past).filter(has_it), |place, record| {
+                if (place.index, record.number) == (index, number) {
+                    found = Some(Self::new(place, record));
                 }
             })?;
             found.with_context(|| format!("entry {shard}:{index}:{number} is not archived"))
@@ -76,19 +104,49 @@ impl Mistake {
         tokio::task::spawn_blocking(reading).await?
     }
 
-    /// Finds its parts in the other shards' logs. Blocks.
+    /// Finds where the other shards' logs end. Blocks.
     pub(super) fn locate(&mut self, source: &Source, past: &Past) -> anyhow::Result<()> {
-        let (own, at_ms) = (self.shard, self.at_ms);
-        let is_near = |part: &Part| {
-            part.piece.from_ms <= at_ms + PARTS_WITHIN_MS
-                && part.piece.until_ms + PARTS_WITHIN_MS >= at_ms
-        };
-        for shard in past.logs.keys().copied().filter(|shard| *shard != own) {
-            visit(source, past, shard, is_near, |index, at_ms, record| {
-                self.consider(shard, index, at_ms, record)
-            })?;
+        if let Some(id) = self.finishes {
+            *self = self.commit_of(id, source, past)?;
         }
+        let (own, at_ms) = (self.shard, self.at_ms);
+        let near = |ms| all_parts(past).filter(move |(_, part)| distance_ms(part, at_ms) <= ms);
+        if self.may_be_scattered {
+            let others = near(PARTS_WITHIN_MS).filter(|(shard, _)| *shard != own);
+            return visit(source, past, others, |place, record| {
+                self.consider(place.shard, place.index, place.at_ms, record);
+            });
+        }
+        let mut rounds = Rounds::default();
+        visit(source, past, near(SKEW_MS), |place, record| {
+            if place.at_ms.abs_diff(at_ms) <= SKEW_MS {
+                rounds.note(place.shard, place.index, place.at_ms, record);
+            }
+        })?;
+        self.ends =
+            rounds.earlier_ends(|shard, position, at_ms| self.is_reached(shard, position, at_ms));
         Ok(())
+    }
+
+    /// It is mostly a millisecond earlier, but a participant may have been down for long.
+    fn commit_of(&self, id: transaction::Id, source: &Source, past: &Past) -> anyhow::Result<Self> {
+        let may_have_it = |(shard, part): &(u32, Part)| {
+            *shard != self.shard && part.piece.from_ms <= self.at_ms + SKEW_MS
+        };
+        let mut parts: Vec<_> = all_parts(past).filter(may_have_it).collect();
+        parts.sort_by_key(|(_, part)| distance_ms(part, self.at_ms));
+        for part in parts {
+            let mut found = None;
+            visit(source, past, [part], |place, record| {
+                if record.rounds().any(|round| round == (id, Round::Commit)) {
+                    found = Some(Self::new(place, record));
+                }
+            })?;
+            if let Some(found) = found {
+                return Ok(found);
+            }
+        }
+        bail!("that entry ends a transaction over shards whose beginning is not archived")
     }
 
     /// Of several records that look like its part the nearest is: the same command may have been given before.
@@ -100,15 +158,15 @@ impl Mistake {
         }
         let others = Command::of(record);
         let ([own], [other]) = (self.commands.as_slice(), others.as_slice()) else { return };
-        let is_divided = || own.name() == other.name() && DIVIDED.contains(&own.name().as_str());
-        if own == other || (distance <= DIVIDED_WITHIN_MS && is_divided()) {
+        if own == other || (distance <= DIVIDED_WITHIN_MS && own.is_divided_like(other)) {
             self.parts.insert(shard, (distance, (index, record.number)));
         }
     }
 
     /// Whether a shard's log ends before this record.
     pub(super) fn is_reached(&self, shard: u32, position: Position, at_ms: u64) -> bool {
-        self.parts.get(&shard).map_or(at_ms > self.at_ms, |(_, part)| position >= *part)
+        let end = self.ends.get(&shard).or_else(|| self.parts.get(&shard).map(|(_, part)| part));
+        end.map_or(at_ms > self.at_ms, |end| position >= *end)
     }
 
     /// A backup's moment is that of its last entry, which may be the mistake itself.
@@ -120,26 +178,32 @@ impl Mistake {
     }
 }
 
-/// Hands over the records of the wanted parts of a shard's log, each with its entry's index and moment.
+/// Of all shards, each with its shard.
+fn all_parts(past: &Past) -> impl Iterator<Item = (u32, Part)> {
+    past.logs.iter().flat_map(|(shard, log)| log.parts().into_iter().map(|part| (*shard, part)))
+}
+
+/// 0 if the part has that moment.
+fn distance_ms(part: &Part, at_ms: u64) -> u64 {
+    part.piece.from_ms.saturating_sub(at_ms).max(at_ms.saturating_sub(part.piece.until_ms))
+}
+
+/// Hands over the records of these parts.
 fn visit(
     source: &Source,
     past: &Past,
-    shard: u32,
-    wanted: impl Fn(&Part) -> bool,
-    mut take: impl FnMut(u64, u64, &Record<'_>),
+    parts: impl IntoIterator<Item = (u32, Part)>,
+    mut take: impl FnMut(Place, &Record<'_>),
 ) -> anyhow::Result<()> {
-    let parts: Vec<Part> =
-        past.logs.get(&shard).into_iter().flat_map(|log| log.parts()).filter(wanted).collect();
-    source.read_log(&past.cluster_id, shard, &parts, |heading, entry| {
-        let (batch, records) = records(entry.index, &entry.data)?;
-        for record in records {
-            take(
-                entry.index,
-                batch.time_ms.saturating_add_signed(heading.clock_ahead_ms),
-                &record?,
-            );
-        }
-        Ok(())
+    parts.into_iter().try_for_each(|(shard, part)| {
+        source.read_log(&past.cluster_id, shard, &[part], |heading, entry| {
+            let (batch, records) = records(entry.index, &entry.data)?;
+            let at_ms = batch.time_ms.saturating_add_signed(heading.clock_ahead_ms);
+            for record in records {
+                take(Place { shard, index: entry.index, at_ms, level: batch.level }, &record?);
+            }
+            Ok(())
+        })
     })
 }
 
@@ -175,7 +239,8 @@ mod tests {
 
     /// Record 1 of entry 70 of shard 2, and entries from 1 on of shard 1: moment, worker, command.
     fn mistake(command: &str, others: &[(u64, u64, &str)]) -> Mistake {
-        let mut mistake = Mistake::new(2, 70, 100_000, &record(3, 1, &body(command)));
+        let place = Place { shard: 2, index: 70, at_ms: 100_000, level: level::EXECUTE_FIRST };
+        let mut mistake = Mistake::new(place, &record(3, 1, &body(command)));
         for (index, (at_ms, worker, command)) in (1..).zip(others) {
             mistake.consider(1, index, *at_ms, &record(*worker, 0, &body(command)));
         }

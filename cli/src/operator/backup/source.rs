@@ -2,8 +2,9 @@
 
 use crate::cluster::ClusterArgs;
 use anyhow::{Context, bail, ensure};
+use holdfast_backup::export::Contents;
 use holdfast_backup::rebuild::{Objects, Vault};
-use holdfast_backup::{BackupError, KeyRing, Manifest, Store, StoreConfig, export, retention};
+use holdfast_backup::{BackupError, KeyRing, Manifest, Store, StoreConfig, retention};
 use holdfast_engine::rdb::FileItem;
 use indicatif::ProgressBar;
 use std::path::PathBuf;
@@ -185,11 +186,11 @@ impl Source {
     /// Whether the backup can be decrypted, before anything is done with it.
     pub(crate) fn check_keys(&self, manifest: &Manifest) -> anyhow::Result<()> {
         let (keys, id) = (KeyRing::load(&self.key_file)?, &manifest.id);
-        match manifest.shards.iter().find(|part| !keys.has(&part.key_id)) {
+        match manifest.objects().find(|object| !keys.has(object.key_id)) {
             None => Ok(()),
-            Some(part) => bail!(
+            Some(object) => bail!(
                 "backup {id} was encrypted with the backup key {}, which is not in {}",
-                part.key_id,
+                object.key_id,
                 self.key_file.display()
             ),
         }
@@ -210,14 +211,17 @@ impl Source {
     }
 
     /// Hands over everything that is in a backup, shard after shard. To be called on a thread for blocking
-    /// work.
+    /// work. Returns how many keys there were.
     pub(crate) fn read(
         &self,
         manifest: &Manifest,
         bar: &ProgressBar,
         take: impl FnMut(FileItem) -> anyhow::Result<()>,
-    ) -> anyhow::Result<()> {
-        export::read(&WithProgress(self.vault()?, bar), manifest, take)
+    ) -> anyhow::Result<u64> {
+        let objects = WithProgress(self.vault()?, bar);
+        let contents = Contents::open(&objects, manifest)?;
+        bar.reset();
+        contents.read(take)
     }
 }
 

@@ -11,6 +11,7 @@ use holdfast_backup::archive::window::base_for;
 use holdfast_backup::archive::{Base, Part};
 use holdfast_backup::manifest::{are_foreign, founding_in};
 use holdfast_backup::rebuild::ShardArchive;
+use holdfast_backup::transactions::Homes;
 use holdfast_backup::{BackupError, KeyRing, Manifest, configuration};
 use holdfast_engine::rdb::{FileItem, FileReader};
 use holdfast_engine::replay::Record;
@@ -23,6 +24,10 @@ use std::time::Duration;
 const BYTES_PER_SECOND: u64 = 100_000_000;
 const KEYS_PER_SECOND: u64 = 200_000;
 const ENTRIES_PER_SECOND: u64 = 50_000;
+
+/// A shard's archive may end just before it commits a transaction that another one, whose clock is up to 40 ms behind, finishes at
+/// an earlier moment. The newest moment keeps clear of that.
+const END_MARGIN_MS: u64 = 41;
 
 /// Which moment.
 #[derive(clap::Args, Clone, Debug)]
@@ -120,6 +125,13 @@ impl State {
         };
         let at_ms = end.at_ms();
         let (past, base) = Past::leading_to(source, at_ms, &args.zone).await?;
+        // No log may follow on its checkpoints, and then only their tails make transactions whole.
+        if let (End::At(_), Some(backup)) = (&end, &base.backup)
+            && base.span.from_ms == base.span.until_ms
+            && backup.shards.iter().any(|part| part.tail.is_some())
+        {
+            return Ok(Self::of_backup(backup.clone()));
+        }
         let (cluster_id, founding) = (past.cluster_id.clone(), past.founding());
         let (base, end) = match end {
             End::At(_) | End::AtAgain(..) => {
@@ -145,7 +157,7 @@ impl State {
             End::AtAgain(..) => "the last ",
             End::Before(_) => "just before ",
         };
-        let name = format!("{before}{}", args.zone.show(at_ms));
+        let name = format!("{before}{}", args.zone.show(end.at_ms()));
         Ok(Self::of_moment(name, cluster_id, founding, base, end))
     }
 
@@ -174,7 +186,8 @@ impl State {
             |base: &&Base| base.backup == backup && base.span.until_ms > base.span.from_ms;
         let none = || format!("there is no finished backup in {}", source.store.url());
         let Some(base) = past.bases.iter().find(leads_on) else { return last.with_context(none) };
-        let at_ms = base.span.until_ms;
+        let margin_ms = if base.log.len() > 1 { END_MARGIN_MS } else { 0 };
+        let at_ms = base.span.until_ms.saturating_sub(margin_ms).max(base.span.from_ms);
         let end = End::AtAgain(at_ms, base.second_coming(at_ms));
         let (name, cluster_id) = (args.zone.show(at_ms), past.cluster_id.clone());
         let newest = Self::of_moment(name, cluster_id, past.founding(), base.clone(), end);
@@ -276,7 +289,10 @@ impl State {
         if let Some(backup) = &self.backup {
             source.check_keys(backup)?;
         }
-        let Some((base, _)) = &self.log else { return Ok(()) };
+        let Some((base, _)) = &self.log else {
+            self.backup.iter().for_each(warn_if_torn);
+            return Ok(());
+        };
         for (shard, parts) in base.log.clone().into_iter().filter(|(_, parts)| !parts.is_empty()) {
             let (vault, cluster_id) = (source.vault()?, self.cluster_id.clone());
             let look = move || {
@@ -307,20 +323,26 @@ impl State {
         let Some((base, end)) = &self.log else {
             let backup = self.backup.as_ref().context("neither a backup nor a log")?;
             let bar = progress::bytes(what, backup.bytes());
-            source.read(backup, &bar, take)?;
+            let keys = source.read(backup, &bar, take)?;
             bar.finish_and_clear();
-            return Ok(backup.keys());
+            return Ok(keys);
         };
         let (mut keys, vault) = (0, source.vault()?);
+        let archive = |shard| ShardArchive { objects: &vault, cluster_id: &self.cluster_id, shard };
+        let mut homes = Homes::new(base.log.keys().copied());
         for (shard, parts) in &base.log {
             let bar = progress::entries(&format!("log of shard {shard}"), length(parts, end));
-            let archive =
-                ShardArchive { objects: &vault, cluster_id: &self.cluster_id, shard: *shard };
-            let replay = archive.rebuild(self.backup(), parts, |index, at_ms, record| {
-                if record.number == 0 {
-                    bar.inc(1);
-                }
-                end.is_at(*shard, index, at_ms, record)
+            let mut replay =
+                archive(*shard).rebuild(self.backup(), parts, |index, at_ms, record| {
+                    if record.number == 0 {
+                        bar.inc(1);
+                    }
+                    end.is_at(*shard, index, at_ms, record)
+                })?;
+            homes.settle(*shard, &mut replay, |home| {
+                archive(home).skim(self.backup(), &base.log[&home], |index, at_ms, record| {
+                    end.is_at(home, index, at_ms, record)
+                })
             })?;
             bar.finish_and_clear();
             let databases = 0..replay.engine().config().databases;
@@ -337,6 +359,16 @@ impl State {
             bar.finish_and_clear();
         }
         Ok(keys)
+    }
+}
+
+pub(super) fn warn_if_torn(backup: &Manifest) {
+    if backup.may_be_torn() {
+        eprintln!(
+            "holdfast: backup {} may hold only parts of some transactions over shards, so a key that was moving may be missing or \
+             there twice. A moment of the archived log has them whole: see `holdfast backup log`",
+            backup.id
+        );
     }
 }
 
