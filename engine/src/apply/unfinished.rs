@@ -22,13 +22,14 @@ pub enum Round {
 impl Record<'_> {
     /// The transactions over shards that it brings forward.
     pub fn rounds(&self) -> impl Iterator<Item = (Id, Round)> {
-        let slot = u32::from(self.header.slot.get());
         let updates = self.updates().filter_map(|updates| Updates::decode(updates).ok());
-        updates.flat_map(|it| it.updates).filter_map(move |update| match update.kind? {
+        let kinds: Vec<Kind> = updates.flat_map(|it| it.updates).filter_map(|it| it.kind).collect();
+        let is_at_home = kinds.iter().any(|it| matches!(it, Kind::Decide(_) | Kind::Forget(_)));
+        kinds.into_iter().filter_map(move |kind| match kind {
             Kind::Lock(part) => Some((part.id?, Round::Lock)),
             Kind::Decide(decision) => Some((decision.id?, Round::Commit)),
-            // The home's own lock ends with the decision, or without one.
-            Kind::Release(id) => (id.home != slot).then_some((id, Round::Finish)),
+            // The home's own lock ends with its Commit.
+            Kind::Release(id) => (!is_at_home).then_some((id, Round::Finish)),
             Kind::Keep(replies) => Some((replies.id?, Round::Finish)),
             Kind::Forget(id) => Some((id, Round::Forget)),
             Kind::Fence(_) => None,

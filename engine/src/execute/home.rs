@@ -44,6 +44,10 @@ impl Engine {
         };
         if self.space.transactions.part(id).is_some() {
             self.update_table(Kind::Release(id));
+            if parts.is_empty() {
+                // Nobody will ask. This tells the record from a participant's, for those who read the log.
+                self.update_table(Kind::Forget(id));
+            }
         }
         if !parts.is_empty() {
             let overdue_ms = self.overdue_ms(commit.patience_ms);
