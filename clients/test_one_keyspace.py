@@ -239,6 +239,9 @@ class Concurrently(unittest.TestCase):
         self.assertEqual(self.together(writer("x"), writer("y"), reader, reader), [{"OK"}, {"OK"}, {1}, {1}])
 
     def test_transfers_keep_their_sum_while_primaries_die(self):
+        # The nodes of the shared cluster have long logs to replay, and the next kill would take the majority.
+        self.enterContext(cluster.another())
+        self.server = Holdfast()
         script = "redis.call('decr', ARGV[1]) return redis.call('incr', ARGV[2])"
 
         def transfers(c):

@@ -67,7 +67,9 @@ async fn reads_over_shards_see_one_instant() {
     let stop = Cell::new(false);
     let operate = async {
         order(&cluster, "shard add").await;
-        assert!(replies(&mut main, "RENAME {a}t {b}t").await[0].is_error(), "they have parted");
+        let stats = replies(&mut main, "RENAMENX {a}t {b}t; INFO stats").await.remove(1);
+        let stats = String::from_utf8_lossy(stats.as_bytes().unwrap());
+        assert!(!stats.contains("cross_shard_transactions:0"), "they have parted");
         assert_eq!(replies(&mut main, READS).await, of_one_shard);
         order(&cluster, "shard move 15495 --to 1").await;
         order(&cluster, "shard move 3300 --to 2").await;
@@ -86,7 +88,7 @@ async fn reads_over_shards_see_one_instant() {
     let last = "DEL {a}s; SINTER {a}s {b}s; SETRANGE {a}t 34000000 x; LCS {a}t {b}t";
     let last = replies(&mut main, last).await;
     assert_eq!(last[1], Value::Array(Vec::new()), "no copy outlives its command");
-    assert!(last[3].as_bytes().unwrap().ends_with(b"a common hash tag"));
+    assert!(last[3].as_bytes().unwrap().ends_with(b"a common hash tag or co-location rule"));
 }
 
 #[tokio::test]
