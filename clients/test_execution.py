@@ -34,13 +34,13 @@ class LikeRedis(Servers):
     def test_scripts_can_ask_about_their_server(self):
         scripts = [
             "return redis.call('info', 'replication'):match('role:%a+')",
-            "for _, entry in ipairs(redis.call('slowlog', 'get', -1)) do"
-            " if entry[4][1] == 'STRLEN' then return {#entry, entry[4]} end end",
+            ("for _, entry in ipairs(redis.call('slowlog', 'get', -1)) do"
+             " if entry[4][1] == 'STRLEN' then return {#entry, entry[4]} end end"),
             "return {redis.call('slowlog', 'len') > 0, #redis.call('slowlog', 'get', 1)}",
             "return {redis.pcall('slowlog', 'get', -2).err, redis.pcall('slowlog', 'get', 1, 2).err}",
             "return {redis.call('slowlog', 'reset'), redis.call('slowlog', 'len'), redis.call('slowlog', 'get')}",
-            "redis.setresp(3) local stats = redis.call('memory', 'stats').map"
-            " return {stats['keys.count'], stats['total.allocated'] > 0}",
+            ("redis.setresp(3) local stats = redis.call('memory', 'stats').map"
+             " return {stats['keys.count'], stats['total.allocated'] > 0}"),
             "return type(redis.call('memory', 'malloc-stats')) .. type(redis.call('memory', 'doctor'))",
         ]
 

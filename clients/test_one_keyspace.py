@@ -10,7 +10,7 @@ import cluster
 from resp import Error, Holdfast, encode
 from test_differences import Servers, until
 
-SEQUENCES = int(os.environ.get("SEQUENCES", 2))
+SEQUENCES = int(os.environ.get("SEQUENCES", "2"))
 STEPS = 120
 # Two on each shard.
 KEYS = ["b", "f", "c", "g", "a", "d"]
@@ -94,7 +94,7 @@ class LikeOneRedis(Servers):
         self.assertEqual(shards, [0, 0, 1, 1, 2, 2])
 
     def test_random_sequences(self):
-        first = int(os.environ.get("SEED", 1))
+        first = int(os.environ.get("SEED", "1"))
         for seed in range(first, first + SEQUENCES):
             with self.subTest(seed=seed):
                 self.lockstep(Choice(seed), resp3=seed % 2 == 0)
