@@ -32,7 +32,7 @@ impl Record<'_> {
             Kind::Release(id) => (!is_at_home).then_some((id, Round::Finish)),
             Kind::Keep(replies) => Some((replies.id?, Round::Finish)),
             Kind::Forget(id) => Some((id, Round::Forget)),
-            Kind::Fence(_) => None,
+            Kind::Fence(_) | Kind::Fetch(_) => None,
         })
     }
 

@@ -32,7 +32,8 @@ pub(crate) struct Table {
     /// Of the parts' keys, by their numbers. Two keys with one number only wait for each other.
     holders: HashMap<u32, Name, FixedState>,
     everything: Option<Name>,
-    replies: BTreeMap<Name, Replies>,
+    /// By transaction and slot. They move with that slot, perhaps to another participant.
+    replies: BTreeMap<(Name, u32), Replies>,
     decisions: BTreeMap<Name, Decision>,
     /// By worker: the highest number that was aborted without its knowing.
     fences: BTreeMap<u64, u64>,
@@ -58,12 +59,19 @@ impl Table {
             }
             Kind::Release(id) => self.release(id.name()),
             Kind::Keep(replies) => {
-                self.release(name(&replies.id));
+                let key = (name(&replies.id), replies.slot);
+                if self.parts.get(&key.0).is_some_and(|part| part.slot == replies.slot) {
+                    self.release(key.0);
+                }
                 if self.replies.len() >= REPLIES_MAX {
                     self.bytes -= self.replies.pop_first().map_or(0, |(_, it)| it.encoded_len());
                 }
                 self.bytes += replies.encoded_len();
-                self.replies.insert(name(&replies.id), replies);
+                self.bytes -= self.replies.insert(key, replies).map_or(0, |it| it.encoded_len());
+            }
+            Kind::Fetch(Replies { id, slot, .. }) => {
+                self.bytes -=
+                    self.replies.remove(&(name(&id), slot)).map_or(0, |it| it.encoded_len());
             }
             Kind::Decide(decision) => {
                 self.bytes += decision.encoded_len();
@@ -80,7 +88,6 @@ impl Table {
     }
 
     fn release(&mut self, name: Name) {
-        self.bytes -= self.replies.remove(&name).map_or(0, |it| it.encoded_len());
         let Some(part) = self.parts.remove(&name) else { return };
         self.bytes -= part.encoded_len();
         self.everything.take_if(|holder| *holder == name);
@@ -92,7 +99,7 @@ impl Table {
     /// A retired worker commits nothing, and asks for nothing.
     pub(crate) fn forget_workers(&mut self, is_retired: impl Fn(WorkerId) -> bool) {
         self.fences.retain(|worker, _| !is_retired(WorkerId(*worker)));
-        let gone = self.replies.extract_if(.., |(worker, _), _| is_retired(WorkerId(*worker)));
+        let gone = self.replies.extract_if(.., |((worker, _), _), _| is_retired(WorkerId(*worker)));
         self.bytes -= gone.map(|(_, it)| it.encoded_len()).sum::<usize>();
     }
 
@@ -141,8 +148,18 @@ impl Table {
         self.parts.get(&id.name())
     }
 
-    pub(crate) fn replies(&self, id: Id) -> Option<&Replies> {
-        self.replies.get(&id.name())
+    pub(crate) fn replies(&self, id: Id, slot: u32) -> Option<&Replies> {
+        self.replies.get(&(id.name(), slot))
+    }
+
+    pub(crate) fn all_replies(&self) -> impl Iterator<Item = &Replies> {
+        self.replies.values()
+    }
+
+    /// These slots have left.
+    pub(crate) fn drop_replies(&mut self, has_left: impl Fn(Slot) -> bool) {
+        let gone = self.replies.extract_if(.., |(_, slot), _| has_left(transaction::slot(*slot)));
+        self.bytes -= gone.map(|(_, it)| it.encoded_len()).sum::<usize>();
     }
 
     pub(crate) fn decision(&self, id: Id) -> Option<&Decision> {

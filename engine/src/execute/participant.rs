@@ -234,12 +234,12 @@ impl Engine {
         let Some(part) =
             self.space.transactions.part(id).filter(|it| it.slot == finish.slot).cloned()
         else {
-            let kept =
-                self.space.transactions.replies(id).filter(|it| is_own && it.slot == finish.slot);
+            let kept = self.space.transactions.replies(id, finish.slot).filter(|_| is_own);
             let Some(replies) = kept.map(|it| it.replies.clone()) else {
                 return Outcome::Obstacle(Obstacle::Aborted.into());
             };
-            self.update_table(Kind::Release(id));
+            let fetched = Replies { id: finish.id, slot: finish.slot, ..Replies::default() };
+            self.update_table(Kind::Fetch(fetched));
             return Outcome::Finished(replies);
         };
         let mut replies = Vec::new();

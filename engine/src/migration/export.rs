@@ -10,7 +10,7 @@ use crate::store::table::Keyed;
 use crate::store::{Db, Keyspace};
 use bytes::Bytes;
 use holdfast_proto::slot::Slot;
-use holdfast_proto::v1;
+use holdfast_proto::{transaction, v1};
 use std::collections::btree_map::Entry::{Occupied, Vacant};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -315,6 +315,10 @@ impl Export {
         engine.lanes.retired().for_each(|workers| self.writer.retired(workers));
         for slot in self.of.slots() {
             engine.lanes.of_slot(slot).iter().for_each(|lane| self.writer.lane(slot, lane));
+        }
+        let replies = engine.space.transactions.all_replies();
+        for replies in replies.filter(|it| self.of.contains(transaction::slot(it.slot))) {
+            self.writer.replies(replies);
         }
         for waiter in frozen.waiters.iter() {
             self.writer.waiter(waiter);

@@ -11,6 +11,7 @@ use crate::script::{Function, Libraries};
 use crate::session::outcome::Outcomes;
 use crate::store::entry::Deadline;
 use holdfast_proto::ids::WorkerId;
+use holdfast_proto::transaction::update::Kind;
 use holdfast_proto::v1;
 
 /// Beyond this one of the shards has not noticed yet that the clock was set: times to live would change.
@@ -143,6 +144,7 @@ impl Engine {
                 Item::Deleted(db, key) => self.space.move_out(db, &key),
                 Item::Lane(slot, lane) => self.lanes.move_in(slot, *lane),
                 Item::Waiter(waiter) => self.resume_waiting(*waiter, out),
+                Item::Replies(replies) => self.space.transactions.update(Kind::Keep(*replies)),
                 Item::Retired(first, last) => {
                     // Retiring looks at every lane, and mostly both shards know of the same workers.
                     if !self.lanes.retired().any(|known| known.0 <= first && last <= known.1) {

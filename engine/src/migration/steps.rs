@@ -121,6 +121,7 @@ impl Engine {
     fn release(&mut self, lost: &Selection) {
         self.migration.rules = Some(lost.rules.clone());
         self.drop_keys(lost);
+        self.space.transactions.drop_replies(|slot| lost.slots.contains(slot));
         lost.slots.iter().for_each(|slot| self.lanes.move_out(slot));
     }
 

@@ -16,6 +16,8 @@ use crate::store::table::Keyed;
 use crate::types::Packing;
 use bytes::Bytes;
 use holdfast_proto::slot::Slot;
+use holdfast_proto::transaction::Replies;
+use prost::Message;
 
 const KEY: u8 = 1;
 const DELETED: u8 = 2;
@@ -24,6 +26,7 @@ const WAITER: u8 = 4;
 const RETIRED: u8 = 5;
 const SCRIPT: u8 = 6;
 const LIBRARIES: u8 = 7;
+const REPLIES: u8 = 8;
 
 /// Kinds of expiry.
 const NEVER: u8 = 0;
@@ -39,6 +42,8 @@ pub(super) enum Item {
     Deleted(u16, Box<[u8]>),
     Lane(Slot, Box<Lane>),
     Waiter(Box<Waiter>),
+    /// Of a part of a transaction over shards.
+    Replies(Box<Replies>),
     /// First and last worker.
     Retired(u64, u64),
     /// A body, and whether SCRIPT LOAD asked for it.
@@ -120,6 +125,10 @@ impl Writer {
         });
     }
 
+    pub(super) fn replies(&mut self, replies: &Replies) {
+        self.item(REPLIES, |out, _| plain_string(&replies.encode_to_vec(), out));
+    }
+
     pub(super) fn retired(&mut self, (first, last): (u64, u64)) {
         self.item(RETIRED, |out, _| {
             length(first, out);
@@ -190,6 +199,9 @@ fn read_as(
         DELETED => Item::Deleted(database(&mut input, cfg)?, input.bytes()?),
         LANE => Item::Lane(input.slot()?, Box::new(input.lane()?)),
         WAITER => Item::Waiter(Box::new(shifted(input.waiter()?, -clock_ahead_ms))),
+        REPLIES => Item::Replies(Box::new(
+            Replies::decode(&*input.bytes()?).map_err(|_| LoadError::Section)?,
+        )),
         RETIRED => Item::Retired(input.number()?, input.number()?),
         SCRIPT => Item::Script(input.bytes()?, input.0.byte()? != 0),
         LIBRARIES => Item::Libraries(

@@ -9,6 +9,8 @@ use holdfast_proto::migration::{SlotSet, stamp};
 use holdfast_proto::resp::encode;
 use holdfast_proto::slot::Slot;
 use holdfast_proto::snapshot_read::{Step, Trailer};
+use holdfast_proto::transaction::update::Kind;
+use holdfast_proto::transaction::{Id, Replies};
 use holdfast_proto::v1;
 use holdfast_proto::v1::move_step::Action;
 use prost::Message;
@@ -305,6 +307,23 @@ fn waiters_keep_their_order_and_those_with_keys_on_both_sides_are_told() {
     pair.commit();
     assert_eq!(pair.target.run("RPUSH {m}l a b"), ":2, *2 $4 {m}l $1 b, *2 $4 {m}l $1 a");
     assert_eq!(pair.source.run("RPUSH {s} a"), ":1");
+}
+
+#[test]
+fn the_replies_that_a_transaction_has_not_fetched_move_with_their_slot() {
+    let mut pair = Pair::with(&["SET {m}a 1"]);
+    let id = Some(Id { worker: 1, number: 7, home: 0 });
+    let [stays, moves] =
+        [0, slot().get().into()].map(|slot| Replies { id, slot, replies: ":1\r\n".into() });
+    for replies in [&stays, &moves] {
+        pair.source.primary.engine.space.transactions.update(Kind::Keep(replies.clone()));
+    }
+    pair.seal().unwrap();
+    pair.commit();
+    for (shard, replies) in [(&pair.source, &stays), (&pair.target, &moves)] {
+        let kept: Vec<_> = shard.primary.engine.space.transactions.all_replies().collect();
+        assert_eq!(kept, [replies]);
+    }
 }
 
 #[test]

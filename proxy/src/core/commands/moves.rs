@@ -220,8 +220,12 @@ impl WorkerCore {
     /// An outdated request is known not to have been executed.
     pub(crate) fn route_again(&mut self, request: &Request) {
         let is_clients = matches!(request.owner, Owner::Client(_) | Owner::Scatter { .. });
-        if !is_clients || request.kind == Kind::Read(ReadOp::WatchVersions) {
+        if !is_clients {
             return self.deliver_outdated(request);
+        }
+        if request.kind == Kind::Read(ReadOp::WatchVersions) {
+            // Without versions its EXEC fails as if a key had changed.
+            return self.deliver(request, AnswerStatus::Reply, encode::OK);
         }
         let is_exec = request.kind == Kind::Write(RecordOp::Exec);
         if is_exec && !request.body.starts_with(&NO_WATCHES) {

@@ -21,13 +21,16 @@ use holdfast_proto::transaction::{
 use holdfast_proto::v1;
 use std::collections::BTreeSet;
 
-/// For all locks to come. It doubles each time that it was not enough, up to 8 s.
+/// For all locks to come. It doubles every second time that it was not enough though the shards were there, up to 8 s.
+/// If the proxy stops, its keys stay locked for twice as long.
 const PATIENCE_MS: u32 = 250;
 const DOUBLINGS_MAX: u32 = 5;
 /// After so many conflicts, or runs that lacked keys, a transaction's locks are urgent.
 const SETBACKS_BEFORE_URGENT: u32 = 3;
 /// The pause after a conflict is random, and doubles up to this.
 const PAUSE_US_MAX: u64 = 64_000;
+/// A transaction that keeps losing while all shards are there is given up after so many hold deadlines.
+const DEADLINES_MAX: u64 = 6;
 /// A script may find so many times that it needs keys which follow from those that it has.
 const RUNS_MAX: u32 = 1_000;
 /// A shard that would lend more than this becomes the home instead, once.
@@ -112,7 +115,7 @@ impl Transaction {
     }
 
     fn patience_ms(&self) -> u32 {
-        PATIENCE_MS << self.timeouts.min(DOUBLINGS_MAX)
+        PATIENCE_MS << (self.timeouts / 2).min(DOUBLINGS_MAX)
     }
 
     fn changed_watch(&self) -> Setback {
@@ -567,7 +570,12 @@ impl WorkerCore {
             Setback::Again => {}
         }
         let waited_us = now_us - transaction.begun_us;
-        if waited_us >= deadline_us && !self.upstream.has_respite() {
+        // Any shard may be the home of the transaction that has its keys. Short outages do not add up.
+        let begun_us = transaction.begun_us;
+        let is_overdue = |shard: &ShardIndex| self.upstream.is_overdue(*shard, begun_us);
+        if waited_us >= DEADLINES_MAX * deadline_us
+            || self.upstream.map().serving_shards().iter().any(is_overdue)
+        {
             return self.give_up_transaction(number);
         }
         let until_us = now_us + self.rng.below((waited_us / 2).clamp(2_000, PAUSE_US_MAX));
@@ -644,8 +652,13 @@ impl WorkerCore {
                 }
                 Phase::Paused { .. } => self.upstream.hurry_up(),
                 Phase::Locking { setback: setback @ None, .. } if is_late => {
-                    (*setback, transaction.timeouts) =
-                        (Some(Setback::Again), transaction.timeouts + 1);
+                    *setback = Some(Setback::Again);
+                    let is_away = transaction
+                        .plan
+                        .parts
+                        .iter()
+                        .any(|it| self.upstream.map().is_down(it.shard));
+                    transaction.timeouts += u32::from(!is_away && !self.upstream.has_respite());
                     self.leave_queue(number);
                     self.end_locking(number);
                 }
