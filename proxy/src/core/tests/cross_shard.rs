@@ -39,6 +39,16 @@ fn a_shard_that_does_not_answer_keeps_no_other_locked_and_nothing_is_executed() 
 }
 
 #[test]
+fn a_lock_that_comes_late_is_used_if_no_other_was_held_meanwhile() {
+    let (mut world, client, [a, b, _]) = three_shards();
+    world.send(client, &format!("MSET {a} 1 {b} 2"));
+    let lock = world.received_one(1);
+    world.pass(3_000, &[0, 1, 2]);
+    answer(&mut world, 1, &lock, Outcome::Locked(Loan::default()));
+    assert_eq!(world.received_one(0).header().op, RecordOp::Commit);
+}
+
+#[test]
 fn after_a_commit_that_is_not_answered_only_the_home_may_abort() {
     let (mut world, client, [a, b, _]) = three_shards();
     world.send(client, &format!("MSET {a} 1 {b} 2"));

@@ -651,8 +651,12 @@ impl WorkerCore {
                     self.attempt(number);
                 }
                 Phase::Paused { .. } => self.upstream.hurry_up(),
-                Phase::Locking { setback: setback @ None, .. } if is_late => {
-                    *setback = Some(Setback::Again);
+                Phase::Locking { setback: setback @ None, unanswered, .. } if is_late => {
+                    // As long as it holds no lock, nobody waits for it, and a new attempt would only lose its place.
+                    if transaction.runs > 0 || transaction.locked.len() > *unanswered {
+                        *setback = Some(Setback::Again);
+                    }
+                    transaction.phase_us = now_us;
                     let is_away = transaction
                         .plan
                         .parts
