@@ -59,7 +59,8 @@ fn slow() -> Vec<Words> {
 /// More memory than one should have.
 fn greedy() -> Vec<Words> {
     vec![
-        script("local t = {} while true do t[#t + 1] = string.rep('x', 1e6) .. #t end"),
+        // `string.rep` is slow: in the loop it would hold the shard for most of the time between two attacks.
+        script("local t, s = {}, string.rep('x', 1e6) while true do t[#t + 1] = s .. #t end"),
         script("return {unpack({1, 2, 3}, -2, 2147483647)}"),
         script("return cjson.encode({string.rep('x', 1e6), string.rep('y', 1e6)})"),
     ]
