@@ -190,6 +190,21 @@ def wait_for_killed_nodes():
             time.sleep(0.05)
 
 
+def wait_for_replicas():
+    """Until every replica has what the best of its shard has now: a node listens before it has replayed its log."""
+    deadline = time.monotonic() + START_SECONDS
+    goals = {}
+    while True:
+        applied = {shard["id"]: [replica["applied_index"] or 0 for replica in shard["replicas"]]
+                   for shard in operator("status")["shards"]}
+        goals = goals or {shard: max(indexes) for shard, indexes in applied.items()}
+        if all(min(indexes) >= goals.get(shard, 0) for shard, indexes in applied.items()):
+            return
+        if time.monotonic() > deadline:
+            raise RuntimeError(f"replicas stay behind: {applied}")
+        time.sleep(0.1)
+
+
 def kill_a_primary(shard):
     """kill -9 of the node that leads a shard; `up` starts it again. False if nobody leads it now."""
     status = operator("status")
@@ -225,6 +240,7 @@ class Killing:
             self._killed.set()
             # On a slow machine the next kill would otherwise take the majority.
             wait_for_killed_nodes()
+            wait_for_replicas()
 
     def wait(self):
         """Returns after the next kill."""

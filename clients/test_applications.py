@@ -49,6 +49,7 @@ class Applications(unittest.TestCase):
         """Runs an application until every shard's primary has died; it must be content then."""
         process = subprocess.Popen(line, cwd=folder, env=environment(), stdin=subprocess.PIPE,
                                    stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
+        self.addCleanup(process.kill)
         with cluster.Killing() as killing:
             while killing.kills < cluster.SHARDS and process.poll() is None:
                 killing.wait()

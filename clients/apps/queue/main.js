@@ -1,6 +1,7 @@
 // A job queue: producers, workers that take a job and finish it, and the proof that each job was
 // done once. Runs until its input ends, then finishes what is left.
 import { readFileSync } from "node:fs";
+import { setTimeout } from "node:timers/promises";
 import Redis from "ioredis";
 
 const tls = { ca: readFileSync(process.env.CA_FILE) };
@@ -15,6 +16,9 @@ if redis.call('LREM', KEYS[1], 1, ARGV[1]) == 1 then
 end
 return redis.error_reply('GONE the job is not mine')`;
 
+// Producers are faster than workers, and what is left at the end is to take no longer on a slow machine.
+const BACKLOG_MAX = 50;
+
 let open = true;
 process.stdin.resume().on("end", () => (open = false));
 
@@ -25,6 +29,7 @@ async function produce(name, made) {
     const replies = await redis.multi().hset(data, id, "x".repeat(100)).lpush(waiting, id).exec();
     if (replies.some(([error]) => error)) throw replies;
     made.add(id);
+    while ((await redis.llen(waiting)) > BACKLOG_MAX) await setTimeout(10);
   }
   redis.disconnect();
 }
