@@ -145,13 +145,13 @@ def redis_cli(*words, stdin=None, program="redis-cli", check=True):
 
 
 def operator(*words):
-    """Runs one of the operator's commands; returns its JSON, if it prints any."""
+    """Runs one of the operator's commands; returns the last object that it prints, if any."""
     line = [binary, *words, "--cluster", folder, "--json"]
     result = subprocess.run(line, capture_output=True, timeout=60)
     # 3 and 4: `status` found something missing.
     if result.returncode not in (0, 3, 4):
         raise AssertionError(f"{words}: {result.stderr!r}")
-    return json.loads(result.stdout) if result.stdout else None
+    return json.loads(result.stdout.splitlines()[-1]) if result.stdout else None
 
 
 def pid_of_config(path):
