@@ -6,7 +6,8 @@ use super::zset::range::store;
 use super::{Command, CommandResult, Ctx, is_option};
 use crate::commands::error::CommandError;
 use crate::memory::scratch::Scratch;
-use crate::types::geo::{Point, Shape, as_i64};
+use crate::rdb::payload;
+use crate::types::geo::{Point, Shape, Trigonometry, as_i64};
 use crate::types::num::{float_arg, int_arg, parse_f64};
 use crate::types::zset::{ZSet, compare};
 use holdfast_proto::text;
@@ -102,7 +103,7 @@ fn geodist(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     };
     let distance = ctx.keys.zset(args[1])?.and_then(|zset| {
         let (from, to) = (position(zset, args[2])?, position(zset, args[3])?);
-        Some(from.distance(to) / unit)
+        Some(from.distance(to, Trigonometry::PLATFORM) / unit)
     });
     match distance {
         Some(distance) => ctx.reply.bulk(format!("{distance:.4}").as_bytes()),
@@ -372,7 +373,11 @@ impl Search<'_> {
                 for found in &found {
                     members.append(&found.member, found.score, ctx.limits);
                 }
+                let has_source = ctx.keys.peek(key).is_some();
                 store(ctx, destination, members, event)?;
+                if has_source {
+                    log_result(ctx, destination);
+                }
             }
         }
         Ok(())
@@ -386,13 +391,15 @@ impl Search<'_> {
         shape: Shape,
     ) -> Result<Vec<Found>, CommandError> {
         let mut found = Vec::new();
+        let is_applied = self.destination.is_some() && !ctx.keys.space().recorder.is_on;
+        let by = if is_applied { Trigonometry::LOGGED } else { Trigonometry::PLATFORM };
         let mut scratch = Scratch::of(&mut ctx.keys);
         let enough = if self.any { self.count } else { usize::MAX };
         // Looked up a second time, but counted once.
         let Some(crate::types::ValueRef::ZSet(zset)) = ctx.keys.peek(key) else {
             return Ok(found);
         };
-        for cell in shape.cells(center) {
+        for cell in shape.cells(center, by) {
             if found.len() >= enough {
                 break;
             }
@@ -403,7 +410,7 @@ impl Search<'_> {
                     return;
                 }
                 let point = Point::decode(score);
-                if let Some(distance) = shape.distance_inside(center, point)
+                if let Some(distance) = shape.distance_inside(center, point, by)
                     && scratch.take(member)
                 {
                     found.push(Found { member: member.to_vec(), score, point, distance });
@@ -449,4 +456,19 @@ impl Search<'_> {
             }
         }
     }
+}
+
+/// Has replicas store what the key holds now, instead of searching with their own machines' trigonometry.
+fn log_result(ctx: &mut Ctx<'_>, key: &[u8]) {
+    if !ctx.keys.space().recorder.is_on {
+        return;
+    }
+    let command =
+        match ctx.keys.peek(key).map(|value| payload::write_within(value, 0, false, usize::MAX)) {
+            Some(Ok(payload)) => {
+                vec!["RESTORE".into(), key.into(), "0".into(), payload, "REPLACE".into()]
+            }
+            _ => vec!["DEL".into(), key.into()],
+        };
+    ctx.keys.space().recorder.substitute = Some(command);
 }

@@ -442,7 +442,8 @@ impl Engine {
         let is_plain = !command.is_scripting
             && verdict != Verdict::Refused
             && blocked.is_none()
-            && self.space.recorder.steps.is_empty();
+            && self.space.recorder.steps.is_empty()
+            && self.space.recorder.substitute.is_none();
         if is_plain {
             return (Logged::AsItCame, None);
         }

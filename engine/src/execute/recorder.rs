@@ -17,6 +17,8 @@ pub(crate) struct Recorder {
     /// Where the present command began.
     command: Position,
     pub(crate) steps: Vec<u8>,
+    /// What replicas are to run in place of the present command, whose result may be another on their machines.
+    pub(crate) substitute: Option<Vec<Vec<u8>>>,
     /// A script is aborted when `steps` is longer than its request by this much.
     pub(crate) steps_bytes_max: usize,
     pub(crate) request_bytes: usize,
@@ -59,7 +61,10 @@ impl Recorder {
     }
 
     pub(crate) fn push_call(&mut self, call: Call, args: &[&[u8]]) {
-        effects::write_call(call, args, &mut self.steps);
+        let substitute = self.substitute.take();
+        let substitute =
+            substitute.as_ref().map(|args| Vec::from_iter(args.iter().map(Vec::as_slice)));
+        effects::write_call(call, substitute.as_deref().unwrap_or(args), &mut self.steps);
     }
 
     pub(crate) fn is_overfull(&self) -> bool {
@@ -67,7 +72,7 @@ impl Recorder {
     }
 
     fn begin_command(&mut self) {
-        self.command = self.changes.position();
+        (self.command, self.substitute) = (self.changes.position(), None);
     }
 
     fn has_command_changed(&self) -> bool {
@@ -88,6 +93,9 @@ pub(crate) fn run_recorded(command: &Registered, ctx: &mut Ctx<'_>, args: &[&[u8
     let is_refused = !is_checked || matches!(result, Err(CommandError::Text(OUT_OF_MEMORY)));
     command.finish(ctx, result);
     let space = ctx.keys.space();
+    if is_refused || !space.recorder.has_command_changed() {
+        space.recorder.substitute = None;
+    }
     let measured = memory(space) - used;
     space.growth.end_command(added, measured);
     if is_refused {

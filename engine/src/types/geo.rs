@@ -1,13 +1,23 @@
 //! Geohashes, distances and search areas of the GEO commands.
 //!
 //! A point is a sorted set's score: 52 bits that interleave latitude and longitude, 26 bits each.
-//! Everything here is IEEE arithmetic in a fixed order, and the trigonometry is that of the `libm`
-//! crate, not of the platform: distances may be stored (STOREDIST) and decide what is found, so they
-//! must be equal on all replicas to the last bit. (Redis uses the platform's; against it the last of
-//! 16 digits may differ.)
+//! The arithmetic is in Redis's order, and the trigonometry the platform's, as there. Its last bit differs between
+//! machines, so a search that stores is logged by its result.
 
-use libm::{asin, cos, sin};
 use std::f64::consts::PI;
+
+#[derive(Clone, Copy)]
+pub(crate) struct Trigonometry {
+    sin: fn(f64) -> f64,
+    cos: fn(f64) -> f64,
+    asin: fn(f64) -> f64,
+}
+
+impl Trigonometry {
+    pub(crate) const PLATFORM: Self = Self { sin: f64::sin, cos: f64::cos, asin: f64::asin };
+    /// For searches that are in a log themselves: the bridge has put them there, and has computed with this.
+    pub(crate) const LOGGED: Self = Self { sin: libm::sin, cos: libm::cos, asin: libm::asin };
+}
 
 /// Limits of what can be encoded, in degrees (EPSG:3857).
 pub(crate) const LONGITUDE_MAX: f64 = 180.0;
@@ -66,13 +76,13 @@ impl Point {
     }
 
     /// Metres along the great circle (haversine).
-    pub(crate) fn distance(self, other: Self) -> f64 {
-        let distance = self.haversine(other);
+    pub(crate) fn distance(self, other: Self, by: Trigonometry) -> f64 {
+        let distance = self.haversine(other, by);
         if distance.is_nan() { std::f64::consts::PI * EARTH_RADIUS_M } else { distance }
     }
 
     /// Rounding can make it NaN for antipodes.
-    fn haversine(self, other: Self) -> f64 {
+    fn haversine(self, other: Self, Trigonometry { sin, cos, asin }: Trigonometry) -> f64 {
         let v = sin((radians(other.longitude) - radians(self.longitude)) / 2.0);
         let (from, to) = (radians(self.latitude), radians(other.latitude));
         if v == 0.0 {
@@ -100,10 +110,15 @@ impl Point {
 
 impl Shape {
     /// The distance to a point of the shape around `center`; `None` for a point outside.
-    pub(crate) fn distance_inside(self, center: Point, point: Point) -> Option<f64> {
+    pub(crate) fn distance_inside(
+        self,
+        center: Point,
+        point: Point,
+        by: Trigonometry,
+    ) -> Option<f64> {
         match self {
             Self::Circle { radius } => {
-                let distance = center.haversine(point);
+                let distance = center.haversine(point, by);
                 (distance <= radius).then_some(distance)
             }
             Self::Box { width, height } => {
@@ -111,10 +126,10 @@ impl Shape {
                     return None;
                 }
                 let across = Point { latitude: point.latitude, ..center };
-                if point.distance(across) > width / 2.0 {
+                if point.distance(across, by) > width / 2.0 {
                     return None;
                 }
-                Some(center.distance(point))
+                Some(center.distance(point, by))
             }
         }
     }
@@ -140,8 +155,8 @@ impl Shape {
 
     /// The cells to look through for points of the shape, in Redis's order, which replies without
     /// ASC or DESC show: the centre's, then its neighbours as far as they are needed.
-    pub(crate) fn cells(self, center: Point) -> Vec<Cell> {
-        let bounds = self.bounds(center);
+    pub(crate) fn cells(self, center: Point, by: Trigonometry) -> Vec<Cell> {
+        let bounds = self.bounds(center, by);
         let mut step = self.step(center.latitude);
         let mut cell = Cell::of(center, step);
         if step > 1 && !cell.neighbours_cover(bounds) {
@@ -178,10 +193,10 @@ impl Shape {
     }
 
     /// The area that holds the shape, in degrees; it may reach beyond the limits.
-    fn bounds(self, center: Point) -> Area {
+    fn bounds(self, center: Point, by: Trigonometry) -> Area {
         let (width, height) = self.reach();
         let by_latitude = degrees(height / EARTH_RADIUS_M);
-        let edge = |latitude: f64| degrees(width / EARTH_RADIUS_M / cos(radians(latitude)));
+        let edge = |latitude: f64| degrees(width / EARTH_RADIUS_M / (by.cos)(radians(latitude)));
         // The edge nearer to the pole spans more degrees.
         let by_longitude = if center.latitude < 0.0 {
             edge(center.latitude - by_latitude)
@@ -360,7 +375,10 @@ mod tests {
         let stored = [palermo, catania].map(|point| Point::decode(point.encode() as f64));
         assert_eq!(&stored[0].geohash(), b"sqc8b49rny0");
         assert_eq!(&stored[1].geohash(), b"sqdtr74hyu0");
-        assert_eq!(format!("{:.4}", stored[0].distance(stored[1])), "166274.1516");
+        assert_eq!(
+            format!("{:.4}", stored[0].distance(stored[1], Trigonometry::PLATFORM)),
+            "166274.1516"
+        );
         assert_eq!(Point::new(180.1, 0.0), None);
         assert_eq!(Point::new(0.0, -86.0), None);
         assert_eq!(Point::new(f64::NAN, 0.0), None);
@@ -384,7 +402,7 @@ mod tests {
             } else {
                 Shape::Box { width: size * random(0.2, 2.0), height: size }
             };
-            let cells = shape.cells(center);
+            let cells = shape.cells(center, Trigonometry::PLATFORM);
             for _ in 0..5 {
                 let spread = size / 90_000.0;
                 let point = Point::new(
@@ -392,7 +410,7 @@ mod tests {
                     (center.latitude + random(-spread, spread)).clamp(-85.0, 85.0),
                 )
                 .unwrap();
-                if shape.distance_inside(center, point).is_some() {
+                if shape.distance_inside(center, point, Trigonometry::PLATFORM).is_some() {
                     inside += 1;
                     let score = point.encode() as f64;
                     let found = cells.iter().any(|cell| {
