@@ -87,6 +87,8 @@ def running(program, data):
         parsed = urllib.parse.urlsplit(uri)
         host, port, password = parsed.hostname, parsed.port, parsed.password
         ca = str(data / "tls" / "ca.crt")
+        # Tests of commands over shards would be over once their keys were placed together.
+        operator("parameters", "set", "rebalance-rate=0")
         give_two_workers(data / "conf" / "proxy-2.toml", urllib.parse.urlsplit(uris[1]).port)
         yield
     finally:

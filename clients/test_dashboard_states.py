@@ -4,7 +4,6 @@ import os
 import shutil
 import subprocess
 import unittest
-from unittest import mock
 
 import cluster
 from test_applications import build, needs_node
@@ -16,8 +15,6 @@ class States(unittest.TestCase):
     @unittest.skipUnless(any(map(shutil.which, BROWSERS)), "needs chromium")
     def test_pages_tell_the_truth(self):
         folder = build("dashboard", "npm", "install", "--no-audit", "--no-fund")
-        # That kills a proxy, and a change of co-location rules would wait a minute until its entry is retired.
-        self.enterContext(mock.patch.object(cluster, "give_two_workers"))
         self.enterContext(cluster.another())
         cluster.operator("colocation", "set", "prefix bull: slot 77; database 3 slot 16000")
         client = cluster.client()

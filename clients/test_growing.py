@@ -1,10 +1,12 @@
-"""Job frameworks, unmodified and without a co-location rule, while their cluster grows from one shard to four."""
+"""Job frameworks, unmodified and with no rule of the operator's, while their cluster grows from one shard to four."""
 
 import concurrent.futures
+import subprocess
 import time
 import unittest.mock
 
 import cluster
+import test_applications
 import test_frameworks
 
 
@@ -12,6 +14,7 @@ class Growing:
     def setUp(self):
         self.enterContext(unittest.mock.patch.object(cluster, "SHARDS", 1))
         self.enterContext(cluster.another())
+        cluster.operator("parameters", "set", "rebalance-rate=20mb")
         super().setUp()
 
     def enqueue_while_primaries_die(self, enqueue):
@@ -23,11 +26,12 @@ class Growing:
                 enqueue(count)
                 count += 1
                 time.sleep(0.01)
-                if count == 50:
+                if count == 200:
                     growth = operator.submit(cluster.operator, "shard", "add", "--count", "3")
                 after += bool(growth and growth.done())
             growth.result()
         self.assertEqual([bool(shard["slots"]) for shard in cluster.operator("status")["shards"]], [True] * 4)
+        self.assertEqual({rule["automatic"] for rule in cluster.operator("colocation", "show")}, {True})
         return count
 
 
@@ -41,3 +45,20 @@ class Celery(Growing, test_frameworks.Celery):
 
 class Sidekiq(Growing, test_frameworks.Sidekiq):
     pass
+
+
+class BullMq(Growing, unittest.TestCase):
+    @test_applications.needs_node
+    def test_jobs_run_once(self):
+        folder = test_applications.build("bullmq", "npm", "install", "--no-audit", "--no-fund")
+        process = subprocess.Popen(["node", "main.js"], cwd=folder, env=test_applications.environment(), text=True,
+                                   stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
+        self.addCleanup(process.kill)
+        # It prints how many jobs were done in each second.
+        rates = map(int, process.stdout)
+        done = 0
+        while done < 300:
+            done += next(rates)
+        self.enqueue_while_primaries_die(lambda _: None)
+        output, _ = process.communicate(timeout=60)
+        self.assertEqual(process.returncode, 0, output)

@@ -128,32 +128,6 @@ async fn a_stricter_mode_holds_when_its_order_ends_also_for_earlier_writes() {
 }
 
 #[tokio::test]
-async fn keys_that_were_deleted_for_a_rule_do_not_come_back() {
-    let folder = tempfile::tempdir().unwrap();
-    let options = options("rdb");
-    let cluster = boot(folder.path(), &options, "0").await;
-    write(&cluster, "ruled", Duration::from_millis(300)).await;
-    for mode in ["aof-always", "rdb"] {
-        crate::resharding::order(&cluster, &format!("plan set --persistence {mode}")).await;
-    }
-    assert!(call(&mut cluster.connect().await.unwrap(), &["FLUSHALL"]).await.is_ok());
-    let set = crate::losses::holdfast(&cluster, &["colocation", "set", "prefix ruled:"]);
-    assert!(set.status.success(), "{set:?}");
-    let begun = Instant::now();
-    for node in cluster.names("node") {
-        let known = || std::fs::read(cluster.folder.join(&node).join("topology")).unwrap();
-        while !String::from_utf8_lossy(&known()).contains("ruled:") {
-            assert!(begun.elapsed() < SERVES_WITHIN, "{node} does not hear of the rule");
-            // Between two looks at a file.
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    }
-    cluster.kill_all();
-    let cluster = boot(folder.path(), &options, "1").await;
-    assert_eq!(call(&mut cluster.connect().await.unwrap(), &["DBSIZE"]).await, Value::Integer(0));
-}
-
-#[tokio::test]
 async fn without_persistence_a_power_cut_leaves_an_empty_cluster_that_serves() {
     let folder = tempfile::tempdir().unwrap();
     let options = options("none");

@@ -164,26 +164,31 @@ async fn shards_come_and_go_under_load() {
 }
 
 #[tokio::test]
-async fn a_dry_run_warns_and_its_plan_is_carried_out_until_it_expires() {
+async fn a_dry_run_shows_what_is_kept_together_and_its_plan_is_carried_out_until_it_expires() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(folder.path(), &options(1, 1)).await.unwrap();
     let mut client = client(&cluster, "0").await;
     call(&mut client, &["RPUSH", "queue:{a}", "1", "2"]).await;
     call(&mut client, &["RPOPLPUSH", "queue:{a}", "queue:{b}"]).await;
+    pipeline(&mut client, &vec!["SMOVE queue:{a}1 queue:{b}1 x".to_owned(); 100]).await;
     let dry_run = async || json(&cluster.folder, &["shard", "add", "--dry-run"]).await;
     let apply =
         |plan: &serde_json::Value| format!("shard apply {}", plan["plan"].as_str().unwrap());
+    let keeps_them = |plan: &serde_json::Value| {
+        plan["steps"][0].as_str().unwrap().contains("prefix queue: are kept together")
+    };
+    crate::clusters::soon("the proxy has told of them", async || keeps_them(&dry_run().await))
+        .await;
     let plan = dry_run().await;
-    assert_eq!(plan["cross_slot"]["commands"][0]["command"], "RPOPLPUSH");
-    assert_eq!(plan["cross_slot"]["rules"], "prefix queue:");
-    assert!(run(&cluster.folder, &["colocation", "set", "prefix queue:"]).await.status.success());
+    assert_eq!(plan["cross_slot"]["commands"][0]["command"], "SMOVE");
+    assert!(run(&cluster.folder, &["colocation", "set", "prefix other:"]).await.status.success());
     let fresh = dry_run().await;
     assert_refused(&cluster, &apply(&plan), "has expired").await;
     order(&cluster, &apply(&fresh)).await;
     assert_eq!(status(&cluster).await["spec"]["shards"], 2);
     let commands = ["RPOPLPUSH queue:{a} queue:{b}", "LLEN queue:{b}"].map(str::to_owned);
     assert_eq!(pipeline(&mut client, &commands).await, ["1", "2"]);
-    assert_refused(&cluster, "colocation set ;", "keys that exist").await;
+    assert_eq!(json(&cluster.folder, &["colocation", "show"]).await[1]["automatic"], true);
 
     // Both keys are on the first shard, in the slots 3300 and 7365.
     let load = async {
@@ -203,4 +208,68 @@ async fn a_dry_run_warns_and_its_plan_is_carried_out_until_it_expires() {
     assert!(
         String::from_utf8_lossy(stats.as_bytes().unwrap()).contains("cross_shard_transactions:1")
     );
+}
+
+#[tokio::test]
+async fn rules_come_and_go_while_their_keys_are_in_use() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(folder.path(), &options(3, 1)).await.unwrap();
+    order(&cluster, "parameters set rebalance-rate=0").await;
+    let (mut main, mut waiter) = (client(&cluster, "0").await, client(&cluster, "0").await);
+    populate(&mut main).await;
+    let before = content(&mut main).await;
+    waiter.push(&["BLPOP", "jobs", "0"]);
+    waiter.flush().await.unwrap();
+    let stop = Cell::new(false);
+    let operate = async {
+        for rules in ["prefix n; prefix j slot 0", "database 0; prefix k", ""] {
+            let set = run(&cluster.folder, &["colocation", "set", rules]).await;
+            assert!(set.status.success(), "{set:?}");
+            assert_eq!(content(&mut main).await, before, "{rules}");
+        }
+        stop.set(true);
+    };
+    tokio::join!(operate, count(&cluster, &stop), split(&cluster, &stop), survey(&cluster, &stop));
+    call(&mut main, &["RPUSH", "jobs", "first"]).await;
+    assert_eq!(texts(&waiter.reply().await.unwrap()), ["jobs", "first"]);
+
+    for number in 0..30 {
+        call(&mut main, &["SETRANGE", &format!("big:{number}"), "1000000", "x"]).await;
+    }
+    order(&cluster, "parameters set maxmemory=72mb").await;
+    let set = run(&cluster.folder, &["colocation", "set", "prefix big:"]).await;
+    assert!(String::from_utf8_lossy(&set.stderr).contains("share of maxmemory is 24"), "{set:?}");
+}
+
+#[tokio::test]
+async fn keys_that_keep_meeting_are_placed_together_and_a_caches_are_not() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(folder.path(), &options(3, 1)).await.unwrap();
+    let mut client = client(&cluster, "0").await;
+    call(&mut client, &["RPUSH", "waiting", "job"]).await;
+    let commands = [
+        "RPOPLPUSH waiting running",
+        "RPOPLPUSH running waiting",
+        "MSET user:1 x user:2 x user:3 x user:4 x",
+    ]
+    .map(str::to_owned);
+    let slot_of =
+        async |key| call(&mut cluster.connect().await.unwrap(), &["CLUSTER", "KEYSLOT", key]).await;
+    let deadline = std::time::Instant::now() + Duration::from_secs(120);
+    while slot_of("waiting").await != slot_of("running").await {
+        assert!(std::time::Instant::now() < deadline, "{}", status(&cluster).await);
+        for _ in 0..20 {
+            assert_eq!(pipeline(&mut client, &commands).await, ["job", "job", "OK"]);
+        }
+    }
+    let crossing = &status(&cluster).await["cross_shard"];
+    assert!(crossing["share"].as_f64().unwrap() > 0.5, "{crossing}");
+    assert_eq!(crossing["causes"][0]["prefixes"], serde_json::json!(["running", "waiting"]));
+    order(&cluster, "shard watch").await;
+    let rules = json(&cluster.folder, &["colocation", "show"]).await;
+    assert_eq!(
+        Vec::from_iter(rules.as_array().unwrap().iter().map(|it| &it["prefix"])),
+        ["running", "waiting"]
+    );
+    assert_eq!(pipeline(&mut client, &commands).await, ["job", "job", "OK"]);
 }

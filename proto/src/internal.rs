@@ -12,10 +12,6 @@ pub const COMMANDS: &str = "/commands";
 /// The longest body of such an answer.
 pub const REPLIES_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// Asks all proxies for the commands that needed keys of several slots on one shard; only this user may. The reply has
-/// lines `COMMAND COUNT DATABASE PREFIX`, where the prefix is that of all keys and may be empty.
-pub const CROSS_SLOT_COMMANDS: [&str; 2] = ["DEBUG", "CROSS-SLOT-COMMANDS"];
-
 /// Its password, which also opens the proxies' admin ports. It is made of the cluster's secret, which cannot be told
 /// from it.
 pub fn token(secret: &[u8]) -> String {

@@ -9,7 +9,7 @@ pub const LEVEL_MIN: u16 = 33;
 /// requests themselves, and only the bridge applies them (`platform/src/bridge.rs`).
 pub const EXECUTE_FIRST: u16 = 35;
 
-/// Shards take part in [transactions over shards](crate::transaction).
+/// Shards take part in [transactions over shards](crate::transaction), and move keys for [rules](crate::placement).
 pub const TRANSACTIONS: u16 = 36;
 
 /// For messages about data of a version that this build does not apply.

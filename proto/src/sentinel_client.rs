@@ -448,17 +448,7 @@ impl SentinelClient {
         &self,
         settings: impl IntoIterator<Item = (String, String)>,
     ) -> Result<v1::SetSettingsReply, ClientError> {
-        self.set_settings_on(None, settings).await
-    }
-
-    /// The same; with a `basis`, only if that still holds.
-    pub async fn set_settings_on(
-        &self,
-        basis: Option<v1::RulesBasis>,
-        settings: impl IntoIterator<Item = (String, String)>,
-    ) -> Result<v1::SetSettingsReply, ClientError> {
         let request = v1::SetSettingsRequest {
-            basis,
             secret: self.shared.secret.clone(),
             settings: settings.into_iter().collect(),
             author: self.author(),

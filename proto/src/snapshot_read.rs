@@ -4,6 +4,9 @@
 //! If none has changed, all parts were true at once between the two rounds.
 //!
 //! Only the second round waits for the commit of what it has seen: no client learns of the first before that.
+//!
+//! Mostly the second round is not needed. A first attempt's answers also tell how [recently](Recency) their keys have
+//! changed. If that was before earlier answers which the proxy had when it asked, all parts were true at that moment.
 
 use crate::ids::Term;
 use crate::migration::unstamp;
@@ -23,6 +26,8 @@ pub enum Step {
     Validate = 2,
     /// Executes the command on fetched values instead of the shard's own; the answer is its reply.
     Evaluate = 3,
+    /// As `Execute`, but a [`Recency`] follows the version, and the answer waits for commits like that of any read.
+    Date = 4,
 }
 
 impl Step {
@@ -67,7 +72,7 @@ impl<'a> Question<'a> {
         let (body, mut words) = (unstamp(body).0, SmallVec::new());
         let (command, rest) = body.split_at(parse_array(body, &mut words).ok()?);
         let (&[reader @ .., hold_ms, step], values) = rest.split_first_chunk::<6>()?;
-        let steps = [Step::Execute, Step::Fetch, Step::Validate, Step::Evaluate];
+        let steps = [Step::Execute, Step::Fetch, Step::Validate, Step::Evaluate, Step::Date];
         let step = steps.into_iter().find(|known| *known as u8 == step)?;
         let trailer = Trailer { reader: u32::from_le_bytes(reader), hold_ms, step };
         Some(Self { command, arguments: words.get(1..)?.into(), trailer, values })
@@ -105,6 +110,49 @@ impl Version {
             let term = (term.0 as u32).to_le_bytes();
             upper.iter_mut().zip(term).for_each(|(byte, of_term)| *byte ^= of_term);
         }
+    }
+}
+
+/// In a count of a shard's changes that only grows within a term.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Recency {
+    /// The count now.
+    pub now: u64,
+    /// None of the keys has changed since the count was this.
+    pub changed: u64,
+}
+
+impl Recency {
+    pub fn encode(self, out: &mut impl BufMut) {
+        out.put_u64_le(self.now);
+        out.put_u64_le(self.changed);
+    }
+
+    /// It, and what follows.
+    pub fn decode(bytes: &[u8]) -> Option<(Self, &[u8])> {
+        let (now, rest) = bytes.split_first_chunk()?;
+        let (changed, rest) = rest.split_first_chunk()?;
+        Some((Self { now: u64::from_le_bytes(*now), changed: u64::from_le_bytes(*changed) }, rest))
+    }
+}
+
+/// A moment on a shard that has passed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Mark {
+    /// The slots epoch, bound to the term.
+    era: [u8; 8],
+    count: u64,
+}
+
+impl Mark {
+    /// When this answer was made.
+    pub fn of(version: &[u8], recency: Recency) -> Option<Self> {
+        Some(Self { era: *version.get(1..)?.first_chunk()?, count: recency.now })
+    }
+
+    /// Whether the keys of the answer that was made at `then` had been the same since this moment.
+    pub fn is_after_changes(self, then: Self, recency: Recency) -> bool {
+        self.era == then.era && recency.changed <= self.count
     }
 }
 

@@ -7,7 +7,7 @@ use crate::core::{Change, ChangeError, Stats};
 use crate::own_address::OwnAddress;
 use crate::siblings;
 use crate::worker::{FromWorker, ToWorker};
-use holdfast_proto::placement;
+
 use holdfast_proto::sentinel_client::{ClientError, SentinelClient};
 use holdfast_proto::v1;
 use std::sync::Arc;
@@ -78,20 +78,14 @@ impl Workers {
         self.carry_out(&bytes::Bytes::from_static(b"*1\r\n$4\r\nPING\r\n")).await;
     }
 
-    /// Returns when the workers have been told the co-location rules of `present`, or later ones. Nothing has waited
-    /// for a proxy that was retired, so it must not write before.
-    async fn reach_rules(
-        &self,
-        mut watched: watch::Receiver<Arc<v1::Topology>>,
-        present: &v1::Topology,
-    ) {
-        let Some(rules) = placement::text_in(present) else { return };
-        let has_them = |known: &Arc<v1::Topology>| {
-            placement::text_in(known) == Some(rules) || known.rank() >= present.rank()
+    /// Has each worker say what it has counted.
+    fn ask_for_traffic(&self) -> Vec<oneshot::Receiver<v1::Traffic>> {
+        let ask = |worker| {
+            let (reply, answer) = oneshot::channel();
+            self.tell(worker, ToWorker::Traffic(reply));
+            answer
         };
-        if let Ok(found) = watched.wait_for(has_them).await {
-            self.tell_all(|| ToWorker::Topology(Arc::clone(&found)));
-        }
+        (0..self.0.len()).map(ask).collect()
     }
 
     /// A client that did not come through a socket: of the process's own.
@@ -158,7 +152,7 @@ impl ControlLoop {
     pub(crate) async fn run(mut self) {
         let mut heartbeat = tokio::time::interval(HEARTBEAT_INTERVAL);
         heartbeat.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let mut failovers = Vec::new();
+        let (mut failovers, mut counts) = (Vec::new(), Vec::new());
         loop {
             tokio::select! {
                 changed = self.topology.changed() => {
@@ -172,7 +166,10 @@ impl ControlLoop {
                 }
                 Some(message) = self.inbox.recv() => self.handle(message, &mut failovers),
                 Some(answer) = self.answers.1.recv() => self.register(answer),
-                _ = heartbeat.tick() => self.beat(std::mem::take(&mut failovers)),
+                _ = heartbeat.tick() => {
+                    let counts = std::mem::replace(&mut counts, self.workers.ask_for_traffic());
+                    self.beat(std::mem::take(&mut failovers), counts);
+                }
             }
         }
     }
@@ -254,11 +251,11 @@ impl ControlLoop {
                         founding,
                         ..request
                     };
-                    let (all, watched) = (self.workers.clone(), self.topology.clone());
+
                     tokio::spawn(async move {
-                        let v1::RegisterProxyReply { proxy_id, workers, topology, .. } =
+                        let v1::RegisterProxyReply { proxy_id, workers, .. } =
                             register(&sentinels, request).await;
-                        all.reach_rules(watched, &topology.unwrap_or_default()).await;
+
                         tracing::info!(proxy_id, ?workers, "registered again");
                         let _ = told.send(registration::Input::Registered { proxy_id, workers });
                     });
@@ -268,19 +265,31 @@ impl ControlLoop {
     }
 
     /// Sends a heartbeat without waiting for it here: a sentinel that is away must not keep the
-    /// topology from the workers.
-    fn beat(&self, failovers: Vec<v1::ProxyFailoverReport>) {
+    /// topology from the workers. Nor does it wait for those who have not given their `counts` since the last one.
+    fn beat(
+        &self,
+        failovers: Vec<v1::ProxyFailoverReport>,
+        counts: Vec<oneshot::Receiver<v1::Traffic>>,
+    ) {
         let (sentinels, told) = (self.sentinels.clone(), self.answers.0.clone());
         let proxy_id = self.registration.proxy_id();
         let required = self.proof.mtls.is_required();
         let tls = self.proof.mtls.expiry_s().map(|expiry_s| v1::InternalTls { expiry_s, required });
-        let rules = placement::text_in(&self.topology.borrow()).unwrap_or_default().to_owned();
+        let mut traffic = v1::Traffic::default();
+        for part in counts.into_iter().filter_map(|mut count| count.try_recv().ok()) {
+            traffic.commands += part.commands;
+            traffic.crossed += part.crossed;
+            traffic.meetings.extend(part.meetings);
+            for (prefix, count) in part.others {
+                *traffic.others.entry(prefix).or_default() += count;
+            }
+        }
         let request = v1::ProxyHeartbeatRequest {
             proxy_id,
             failovers,
             tls,
             clients_expiry_s: self.tls.as_ref().map(|tls| tls.expiry().as_secs()),
-            colocation_rules: Some(rules),
+            traffic: Some(traffic),
             admin_addr: self.admin_addr.borrow().present.to_string(),
             founding: self.topology.borrow().founding().0,
             ..Default::default()
@@ -313,27 +322,4 @@ async fn propose(sentinels: &SentinelClient, change: Change) -> Result<u64, Chan
         ClientError::Refused(status) => ChangeError::Refused(status.message().to_owned()),
         ClientError::Unavailable { .. } => ChangeError::Unavailable,
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use std::task::{Context, Waker};
-
-    #[tokio::test]
-    async fn new_sessions_wait_for_the_present_rules() {
-        let topology = |version, rules: &str| {
-            let settings = [(placement::SETTING.to_owned(), rules.to_owned())].into();
-            let spec = Some(v1::ClusterSpec { settings, ..Default::default() });
-            Arc::new(v1::Topology { version, spec, ..Default::default() })
-        };
-        let (worker, mut told) = mpsc::unbounded_channel();
-        let (workers, present) = (Workers::new(vec![worker]), topology(9, "database 3"));
-        let (sentinels, watched) = watch::channel(topology(1, ""));
-        let mut reached = std::pin::pin!(workers.reach_rules(watched, &present));
-        assert!(reached.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
-        sentinels.send_replace(topology(2, "database 3"));
-        reached.await;
-        assert!(matches!(told.try_recv(), Ok(ToWorker::Topology(it)) if it.version == 2));
-    }
 }

@@ -42,6 +42,7 @@ pub(crate) enum ToWorker {
     Topology(Arc<v1::Topology>),
     NewSession(WorkerId),
     Stats(oneshot::Sender<Stats>),
+    Traffic(oneshot::Sender<v1::Traffic>),
     /// A command of another worker's client that concerns the clients of all.
     Ask {
         request: Bytes,
@@ -240,6 +241,7 @@ async fn obey(shell: &Rc<Shell>, inbox: &mut mpsc::UnboundedReceiver<ToWorker>) 
                 shell.core.borrow_mut().new_session(worker, clock::now());
                 shell.settle(None);
             }
+            ToWorker::Traffic(reply) => drop(reply.send(shell.core.borrow_mut().take_traffic())),
             // Anybody may ask for the metrics, and leave.
             ToWorker::Stats(reply) if reply.is_closed() => {}
             ToWorker::Stats(reply) => {

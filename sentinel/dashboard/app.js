@@ -4,6 +4,7 @@ import { call, endSession, useCluster } from '/data.js';
 import { Dialog, span } from '/parts.js';
 import { Overview } from '/overview.js';
 import { Topology } from '/topology.js';
+import { Crossings } from '/crossings.js';
 import { Slots } from '/slots.js';
 import { Moves } from '/moves.js';
 import { Events } from '/events.js';
@@ -15,7 +16,7 @@ import { Access } from '/access.js';
 const PAGES = [
   ['', 'Overview', Overview],
   ['topology', 'Topology', Topology],
-  ['slots', 'Slots', (page) => html`<${Slots} ...${page} /><${Moves} ...${page} /><${BigKeys} ...${page} />`],
+  ['slots', 'Slots', (page) => html`<${Slots} ...${page} /><${Moves} ...${page} /><${Crossings} ...${page} /><${BigKeys} ...${page} />`],
   ['events', 'Events', Events],
   ['slowlog', 'Slow log', SlowLog],
   ['backups', 'Backups', Backups],

@@ -11,7 +11,7 @@ function begin(cluster) {
   const orders = [['rebalance', 'Even out the data'], [{ add: 1 }, 'Add a shard'], ...removals];
   ask({
     title: 'Move slots',
-    text: 'Clients are not blocked. Keys that share no {tag} may end up on different shards, and one transaction or script cannot use both then.',
+    text: 'Clients are not blocked. Transactions and scripts whose keys end up on different shards are slower then.',
     fields: [
       { name: 'order', label: 'What for', options: orders.map(([, text], at) => [at, text]) },
       { name: 'rate', label: 'MiB per second at most', type: 'number', required: false, help: 'Empty: no limit.' },
@@ -45,18 +45,20 @@ export function Moves({ cluster }) {
   }
   const [kind, state] = job.paused ? ['warn', 'paused'] : job.trouble ? ['warn', 'stalled'] : ['good', 'moving'];
   const pace = job.seconds_left == null ? '' : `, ${bytes(job.bytes_per_second)}/s, ${span(job.seconds_left * 1000)} left`;
+  const movesSlots = job.rules == null;
+  const done = movesSlots ? `${number(job.slots_moved)} of ${number(job.slots)} slots, ${bytes(job.bytes_moved)} of ${bytes(job.bytes)}${pace}` : `The rules will be: ${job.rules || 'none'}`;
   return html`
     <${Section} title="Moves: ${job.purpose}" aside=${may(cluster.me, 'dba-operator') && html`<${Steering} cluster=${cluster} paused=${job.paused} />`}>
       <p>
-        <${Badge} kind=${kind}>${state}<//> ${number(job.slots_moved)} of ${number(job.slots)} slots, ${bytes(job.bytes_moved)} of ${bytes(job.bytes)}${pace}
+        <${Badge} kind=${kind}>${state}<//> ${done}
         <span class="meter" aria-hidden="true"><span style=${{ width: `${(100 * job.slots_moved) / job.slots}%` }}></span></span>
       </p>
       ${job.trouble && !job.paused && html`<p class="notice warn">${job.trouble}</p>`}
-      <${Rows} rows=${job.transfers.slice(0, TRANSFERS_SHOWN)} id=${(part) => part.last} empty="All have moved." columns=${[
+      ${movesSlots && html`<${Rows} rows=${job.transfers.slice(0, TRANSFERS_SHOWN)} id=${(part) => part.last} empty="All have moved." columns=${[
         ['Still to move (striped on the map)', (part) => `${part.first}–${part.last}`, 'wide'],
         ['From shard', (part) => part.from, 'number'],
         ['To shard', (part) => part.to, 'number'],
-      ]} />
-      ${job.transfers.length > TRANSFERS_SHOWN && html`<p class="quiet">And ${job.transfers.length - TRANSFERS_SHOWN} more.</p>`}
+      ]} />`}
+      ${movesSlots && job.transfers.length > TRANSFERS_SHOWN && html`<p class="quiet">And ${job.transfers.length - TRANSFERS_SHOWN} more.</p>`}
     <//>`;
 }

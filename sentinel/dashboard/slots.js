@@ -109,7 +109,8 @@ export function Slots({ cluster }) {
   useEffect(() => { if (answer.value || answer.error) answer.again(); }, [serving]);
   const keys = (!answer.error && answer.value?.keys) || NO_COUNTS;
   const owner = owners(shards);
-  const transfers = cluster.status.resharding?.transfers ?? [];
+  const job = cluster.status.resharding;
+  const transfers = job && job.rules == null ? job.transfers : [];
   const target = transfers.find(({ first, last }) => first <= chosen && chosen <= last)?.to;
   if (!answer.value && !answer.error) return html`<${Section} title="Slots"><p class="quiet">…</p><//>`;
   return html`

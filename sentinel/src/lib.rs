@@ -11,6 +11,7 @@ pub mod core;
 pub mod input;
 pub mod reports;
 
+mod affinity;
 mod ages;
 mod archive;
 mod backups;

@@ -132,6 +132,7 @@ async fn serve(
     tokio::spawn(ages::run(Arc::clone(&sentinel)));
     tokio::spawn(backups::run(Arc::clone(&sentinel)));
     tokio::spawn(crate::resharding::run(Arc::clone(&sentinel)));
+    tokio::spawn(crate::affinity::run(Arc::clone(&sentinel)));
     tokio::spawn(expiry::run(sentinel.group.clone(), Arc::clone(&sentinel.sight)));
     tokio::spawn(crate::recall::run(Arc::clone(&sentinel)));
     tokio::spawn(archive::run(Arc::clone(&sentinel)));

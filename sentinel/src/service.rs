@@ -382,8 +382,7 @@ impl Api for Service {
         let known = topology.proxies.iter().any(|proxy| proxy.id == id);
         self.sentinel.step(Input::Proxy(ProxyId(id)));
         self.sentinel.sight.certificates.note_proxy(id, request.tls, request.clients_expiry_s);
-        let rules = request.colocation_rules.unwrap_or_default();
-        self.sentinel.observer().note_proxy_rules(ProxyId(id), rules);
+        self.sentinel.traffic().hear(clock::monotonic(), ProxyId(id), request.traffic);
         for seen in request.failovers {
             let amend = Command::AmendFailover(AmendFailover { seen: Some(seen) });
             if let Err(error) = self.sentinel.group.propose(amend).await {
@@ -462,10 +461,9 @@ impl Api for Service {
         let mut copies = self.sentinel.observer().copies();
         self.sentinel.name_nodes(resharding.iter_mut().map(|it| &mut it.trouble));
         self.sentinel.name_nodes(copies.iter_mut().map(|it| &mut it.progress));
-        let proxies_behind_rules =
-            self.sentinel.observer().view().proxies_behind_rules().map(|id| id.0).collect();
+        let traffic = Some(self.sentinel.traffic().report(clock::monotonic()));
         Ok(Response::new(v1::StatusReply {
-            proxies_behind_rules,
+            traffic,
             resharding,
             topology: Some(self.sentinel.topology_seen()),
             nodes: self.sentinel.node_statuses(),
@@ -689,16 +687,14 @@ impl Api for Service {
             }
         }
         let settings: BTreeMap<String, String> = request.settings.into_iter().collect();
-        let rules = settings.get(holdfast_proto::placement::SETTING).cloned();
+        let has_rules =
+            settings.keys().any(|it| it.eq_ignore_ascii_case(holdfast_proto::placement::SETTING));
         let change = Command::SetSettings(SetSettings { settings });
         let turn = self.turn_for(&change).await?;
-        if let Some(basis) = request.basis {
-            // A resharding that begins from here on has the record refused.
-            let present = v1::RulesBasis::of(&self.sentinel.group.published().topology);
-            if present != basis && rules != Some(present.rules) {
-                let text = "shards or rules have changed meanwhile: give the same command again";
-                return Err(Status::invalid_argument(text));
-            }
+        // A resharding that begins from here on has the record refused.
+        if has_rules && self.sentinel.group.published().topology.shards.len() > 1 {
+            let text = "with several shards, co-location rules change by moving keys: use `holdfast colocation set`";
+            return Err(Status::invalid_argument(text));
         }
         self.propose_in(turn, request.author, change).await?;
         let version = self.sentinel.group.published().topology.version;

@@ -20,6 +20,7 @@ use crate::core::metadata::Command;
 use crate::core::metadata::command::RecordFailover;
 use crate::core::observer::{Delivery, Effect, Input, NodeOrder, Observer, ObserverConfig};
 use crate::core::resharding::drafts::Drafts;
+use crate::core::resharding::traffic::Traffic;
 use crate::group::MetadataGroup;
 use crate::orders::{Addressee, Orders};
 use crate::recall::Reminder;
@@ -63,6 +64,7 @@ pub(crate) struct Sentinel {
     conductor: Mutex<Conductor>,
     archivist: Mutex<Archivist>,
     drafts: Mutex<Drafts>,
+    traffic: Mutex<Traffic>,
     operators: Mutex<BTreeMap<u64, Waiting>>,
     last_ticket: AtomicU64,
     counters: Mutex<Counters>,
@@ -87,6 +89,7 @@ impl Sentinel {
             conductor: Mutex::default(),
             archivist: Mutex::default(),
             drafts: Mutex::default(),
+            traffic: Mutex::default(),
             cluster_id,
             orders,
             config,
@@ -118,6 +121,10 @@ impl Sentinel {
 
     pub(crate) fn drafts(&self) -> MutexGuard<'_, Drafts> {
         lock(&self.drafts)
+    }
+
+    pub(crate) fn traffic(&self) -> MutexGuard<'_, Traffic> {
+        lock(&self.traffic)
     }
 
     pub(crate) fn counters(&self) -> MutexGuard<'_, Counters> {

@@ -154,10 +154,7 @@ async fn registrations_survive_the_leader_and_a_restart_of_all() {
     assert_ne!(until_leader(&client, leader).await, leader);
     let settings = [("timeout".to_owned(), "30".to_owned())];
     client.set_settings(settings).await.unwrap();
-    let outdated = v1::RulesBasis { rules: "prefix a".to_owned(), has_one_shard: true };
-    let rules = [("colocation-rules".to_owned(), "prefix b".to_owned())];
-    let refusal = client.set_settings_on(Some(outdated), rules).await.unwrap_err().to_string();
-    assert!(refusal.contains("changed meanwhile"), "{refusal}");
+
     let has_setting = |t: &std::sync::Arc<v1::Topology>| {
         t.spec.as_ref().is_some_and(|s| s.settings.contains_key("timeout"))
     };

@@ -192,24 +192,30 @@ impl World {
                 slots(transfer.first..=transfer.last).all(|slot| owned.contains(slot))
             })
         };
-        let mut transfers = topology.resharding.iter().flat_map(|job| job.transfers.first());
+        let mut transfers = topology
+            .resharding
+            .iter()
+            .filter(|job| job.rules.is_none())
+            .flat_map(|job| job.transfers.first());
         if let Some(wrong) = transfers.find(|transfer| !is_owned(transfer)) {
             self.oracle.report("a shard gives only what it owns", format!("{wrong:?} is next"));
         }
     }
 
-    /// A sentinel is about to decide: until the target has heard of that, it has no key of those slots.
+    /// A sentinel is about to decide: until the target has heard of that, it has no key of the source.
     pub(crate) fn check_undecided_move(&mut self, sentinel: usize) {
         let topology = self.sentinels[sentinel].topology();
         let open = topology.slot_move.filter(|open| open.phase() == v1::MovePhase::Copying);
         let Some(part) = open.and_then(|open| open.transfer) else { return };
+        let owned_by_source =
+            topology.shards.iter().find(|shard| shard.id == part.from && part.from != part.to);
+        let owned_by_source = SlotSet::of(owned_by_source.map_or(&[], |shard| &shard.slots));
         let Some(target) = topology.shards.iter().find(|shard| shard.id == part.to) else { return };
         let processes = self.machines.iter().filter_map(|machine| machine.process.as_ref());
         let has_keys =
             processes.filter_map(|process| process.engine(target.id())).any(|(engine, _)| {
                 engine.slots_epoch() == target.slots_epoch
-                    && slots_of_keys(engine, &topology)
-                        .any(|slot| (part.first..=part.last).contains(&slot.get().into()))
+                    && slots_of_keys(engine, &topology).any(|slot| owned_by_source.contains(slot))
             });
         if has_keys {
             self.oracle

@@ -1,12 +1,16 @@
-//! Co-location rules change while there is one shard, and then slots move by them. Some proxies hear of that late, and
-//! requests that were routed before arrive afterwards.
+//! Co-location rules change while there is one shard, slots move by them, and then they change by moving keys. Some
+//! proxies hear of that late, and requests that were routed before arrive afterwards.
 
 use holdfast_engine::Engine;
 use holdfast_proto::placement::{self, Placement};
 use holdfast_proto::rng::Rng;
 use holdfast_proto::slot::Slot;
 use holdfast_proto::v1;
+use holdfast_proto::v1::reshard_request::Order;
 use holdfast_sentinel::core::metadata::command::{Command, SetSettings};
+use holdfast_sentinel::core::metadata::resharding::ReshardStep;
+use holdfast_sentinel::core::resharding::weights::Weights;
+use holdfast_sentinel::core::resharding::{plan, rules};
 
 use super::clients::TAGS;
 use super::plan::{BEGIN, Cut, Fault, Plan, Proc, ms};
@@ -20,8 +24,11 @@ impl Plan {
         let mut rng = Rng::new(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ 0xc010);
         (plan.shards, plan.proxies) = (1, 2);
         let last = BEGIN + ms(500);
-        plan.faults.retain(|(at, fault)| *at > last || !matches!(fault, Fault::Reshard { .. }));
-        for at in [BEGIN, last, last + plan.length / 2] {
+        // Only one resharding runs at a time, so slots mostly leave the later ones to the rules.
+        let moves = last..last + if rng.chance(70) { ms(1_500) } else { plan.length };
+        plan.faults
+            .retain(|(at, fault)| moves.contains(at) || !matches!(fault, Fault::Reshard { .. }));
+        for at in [BEGIN, last].into_iter().chain((1..12).map(|n| last + plan.length * n / 12)) {
             plan.faults.push((at, Fault::Rules { choice: rng.draw() }));
         }
         let (from, length) = (Proc::Proxy(0), ms(500 + rng.below(7_000)));
@@ -50,6 +57,12 @@ fn draw_rules(rng: &mut Rng) -> String {
             }
         }
     }
+    // Keys that are in many slots without it.
+    for prefix in ["counter", "list:", "queue", "account", "log", "pool", "baton", "mirror"] {
+        if rng.chance(percent) {
+            rules.push(format!("prefix {prefix} slot {}", slot_of_tag(rng.below(TAGS))));
+        }
+    }
     if rng.chance(15) {
         rules.push(format!("database 0 slot {}", slot_of_tag(rng.below(TAGS))));
     }
@@ -70,12 +83,41 @@ pub(super) fn slots_of_keys(
 
 impl World {
     pub(crate) fn order_rules(&mut self, choice: u64) -> bool {
-        let has_one_shard = self.newest_topology().shards.len() == 1;
-        let Some(leader) = self.leading_sentinel().filter(|_| has_one_shard) else { return false };
-        let rules = draw_rules(&mut Rng::new(choice));
+        let (Some(leader), mut rng) = (self.leading_sentinel(), Rng::new(choice)) else {
+            return false;
+        };
+        let rules = draw_rules(&mut rng);
+        if self.newest_topology().shards.len() > 1 {
+            return self.order_moves_for_rules(leader, &rules, &mut rng);
+        }
         self.note(|| format!("the rules are to be: {rules}"));
         let settings = [(placement::SETTING.to_owned(), rules)].into();
         self.propose_to(leader, Command::SetSettings(SetSettings { settings }));
+        true
+    }
+
+    /// Each rule takes many steps, so one is dropped and one of `drawn` is added, at most.
+    fn order_moves_for_rules(&mut self, leader: usize, drawn: &str, rng: &mut Rng) -> bool {
+        let plan = self.sentinel_view(leader, |view| {
+            let mut wanted = rules::present(&view.topology).completed().rules().to_vec();
+            if !wanted.is_empty() && rng.chance(60) {
+                wanted.remove(rng.below(wanted.len() as u64) as usize);
+            }
+            let drawn = Placement::parse(drawn).ok()?;
+            if let Some(rule) =
+                drawn.rules().get(rng.below(drawn.rules().len().max(1) as u64) as usize)
+            {
+                wanted.retain(|it| it.subject != rule.subject);
+                wanted.push(rule.clone());
+            }
+            let order = Some(Order::SetRules(Placement::of(wanted).ok()?.describe()));
+            let request = v1::ReshardRequest { order, nonce: rng.draw(), ..Default::default() };
+            plan::plan(view, &request, &Weights::default()).ok()?
+        });
+        let Some(plan) = plan else { return false };
+        self.note(|| format!("the rules are to become: {:?}", plan.resharding.rules));
+        *self.totals.faults.entry("rules that move keys").or_default() += 1;
+        self.propose_to(leader, ReshardStep::Begin(plan).into());
         true
     }
 }

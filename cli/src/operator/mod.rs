@@ -8,7 +8,7 @@ mod certificates;
 mod colocation;
 mod connection;
 mod credentials;
-mod cross_slot;
+
 mod doctor;
 mod events;
 mod failover;

@@ -58,9 +58,7 @@ pub(super) async fn run(command: &ParametersCommand, cluster: &ClusterArgs) -> a
                     .with_context(|| format!("'{change}' is not name=value"))?;
                 let name = name.trim();
                 if name.eq_ignore_ascii_case(placement::SETTING) {
-                    bail!(
-                        "{name} is changed with `holdfast colocation`, which looks for keys first"
-                    );
+                    bail!("{name} is changed with `holdfast colocation`, which moves their keys");
                 }
                 let value = input::setting(name, value).map_err(anyhow::Error::msg)?;
                 settings.insert(name.to_owned(), value);

@@ -1,6 +1,5 @@
 //! `holdfast shard` and `holdfast rebalance`. The sentinels do the work: these commands may end at any time.
 
-use super::cross_slot::CrossSlot;
 use super::node::print;
 use crate::cluster::{ClusterAccess, ClusterArgs};
 use crate::output::say;
@@ -10,6 +9,7 @@ use holdfast_proto::parameters::Kind;
 use holdfast_proto::v1::reshard_request::Order;
 use holdfast_proto::v1::{ReshardRequest, ShardList, SlotRange, SlotTransfer, StatusReply};
 use holdfast_sentinel::reports::resharding::Progress;
+use holdfast_sentinel::reports::traffic;
 use std::time::{Duration, Instant};
 
 const LOOK_EVERY: Duration = Duration::from_millis(100);
@@ -93,6 +93,21 @@ pub(crate) struct RebalanceArgs {
     how: How,
 }
 
+/// How progress is told.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Voice {
+    Text,
+    /// One object a line.
+    Json,
+    Silent,
+}
+
+impl Voice {
+    fn of(cluster: &ClusterArgs) -> Self {
+        if cluster.json { Self::Json } else { Self::Text }
+    }
+}
+
 fn plan_id(text: &str) -> Result<u64, String> {
     u64::from_str_radix(text, 16).map_err(|_| format!("'{text}' is no plan: --dry-run prints one"))
 }
@@ -125,13 +140,13 @@ pub(super) async fn run(command: &ShardCommand, cluster: &ClusterArgs) -> anyhow
         &ShardCommand::Apply { plan, no_wait } => {
             begin(Order::ApplyPlan(plan), &How { dry_run: false, rate: 0, no_wait }, cluster).await
         }
-        ShardCommand::Watch => watch(&cluster.access()?, cluster.json).await,
+        ShardCommand::Watch => watch(&cluster.access()?, Voice::of(cluster)).await,
         ShardCommand::Pause => steer(Order::Pause(true), cluster).await,
         ShardCommand::Resume => steer(Order::Pause(false), cluster).await,
         ShardCommand::Throttle { rate } => steer(Order::Throttle(*rate), cluster).await,
         ShardCommand::Abort => {
             steer(Order::Abort(true), cluster).await?;
-            wait(&cluster.access()?, cluster.json).await.map(drop)
+            wait(&cluster.access()?, Voice::of(cluster)).await.map(drop)
         }
     }
 }
@@ -153,7 +168,7 @@ async fn begin(order: Order, how: &How, cluster: &ClusterArgs) -> anyhow::Result
     };
     let reply = access.client().reshard(request).await?;
     if how.dry_run && !reply.steps.is_empty() {
-        show_plan(nonce, &reply.steps, cluster).await;
+        show_plan(nonce, &reply.steps, access.status().await?, cluster);
         return Ok(());
     }
     print(cluster, &reply.steps, &reply.obstacles);
@@ -166,21 +181,32 @@ async fn begin(order: Order, how: &How, cluster: &ClusterArgs) -> anyhow::Result
     if reply.steps.is_empty() || how.no_wait {
         return Ok(());
     }
-    watch(&access, cluster.json).await
+    watch(&access, Voice::of(cluster)).await
 }
 
-async fn show_plan(id: u64, steps: &[String], cluster: &ClusterArgs) {
-    let (id, seen) = (format!("{id:x}"), CrossSlot::ask(cluster).await);
+fn show_plan(id: u64, steps: &[String], status: StatusReply, cluster: &ClusterArgs) {
+    let (id, mut seen) = (format!("{id:x}"), status.traffic.unwrap_or_default().meetings);
+    let rules = status.topology.unwrap_or_default().settings().colocation_rules;
+    seen.retain(|it| {
+        let mut slots = it
+            .prefixes
+            .iter()
+            .map(|prefix| rules.pinned_slot(it.database as u16, prefix.as_bytes()));
+        slots.next().flatten().is_none_or(|first| slots.any(|slot| slot != Some(first)))
+    });
     if cluster.json {
-        let seen = seen.ok().map(|seen| seen.to_json());
+        let commands: Vec<_> = seen.iter().map(|it| traffic::meeting_json(it, it.count)).collect();
+        let seen = serde_json::json!({ "commands": commands });
         let plan =
             serde_json::json!({ "plan": id, "steps": steps, "obstacles": [], "cross_slot": seen });
         return say!("{plan}");
     }
     print(cluster, steps, &[]);
-    match seen {
-        Ok(seen) => say!("{seen}"),
-        Err(error) => say!("it is not known which commands would become slower: {error:#}"),
+    if !seen.is_empty() {
+        say!("seen lately, and slower unless a rule keeps their keys together:");
+    }
+    for meeting in &seen {
+        say!("  {} x {}", meeting.count, traffic::describe(meeting));
     }
     say!("`holdfast shard apply {id}` carries this plan out");
 }
@@ -194,8 +220,8 @@ async fn steer(order: Order, cluster: &ClusterArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn watch(access: &ClusterAccess, json: bool) -> anyhow::Result<()> {
-    let status = wait(access, json).await?;
+pub(super) async fn watch(access: &ClusterAccess, voice: Voice) -> anyhow::Result<()> {
+    let status = wait(access, voice).await?;
     let events = access.client().events(0, 0).await?.events;
     let end = events
         .iter()
@@ -203,7 +229,7 @@ async fn watch(access: &ClusterAccess, json: bool) -> anyhow::Result<()> {
     let frozen_ms = status.resharding.unwrap_or_default().longest_freeze_us.div_ceil(1000);
     match end {
         Some(event) if event.kind == "resharding-aborted" => bail!("aborted: {}", event.text),
-        _ if json => {}
+        _ if voice != Voice::Text => {}
         Some(event) if frozen_ms > 0 => {
             say!("{}; the longest freeze took {frozen_ms} ms", event.text)
         }
@@ -213,8 +239,8 @@ async fn watch(access: &ClusterAccess, json: bool) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Until no resharding is under way. Programs get a line of JSON each time.
-async fn wait(access: &ClusterAccess, json: bool) -> anyhow::Result<StatusReply> {
+/// Until no resharding is under way.
+async fn wait(access: &ClusterAccess, voice: Voice) -> anyhow::Result<StatusReply> {
     let (mut heard, mut say_at) = (Instant::now(), Instant::now());
     loop {
         match access.status().await {
@@ -222,11 +248,15 @@ async fn wait(access: &ClusterAccess, json: bool) -> anyhow::Result<StatusReply>
             Ok(status) if status.sentinel_leader != 0 => {
                 heard = Instant::now();
                 let Some(progress) = Progress::of(&status) else { return Ok(status) };
-                if heard >= say_at {
+                if heard >= say_at && voice != Voice::Silent {
                     say_at = heard + SAY_EVERY;
                     say!(
                         "{}",
-                        if json { progress.to_json().to_string() } else { progress.to_string() }
+                        if voice == Voice::Json {
+                            progress.to_json().to_string()
+                        } else {
+                            progress.to_string()
+                        }
                     );
                 }
             }

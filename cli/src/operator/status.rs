@@ -64,6 +64,9 @@ fn print_tables(status: &StatusReply, topology: &Topology, report: &Report) {
     if let Some(progress) = reports::resharding::Progress::of(status) {
         say!("resharding {progress}");
     }
+    if let Some(summary) = status.traffic.as_ref().and_then(reports::traffic::summary) {
+        say!("{summary}");
+    }
     say!("\n{}\n", nodes_table(status, topology));
     say!("{}\n", shards_table(status, topology));
     say!("{}\n", proxies_table(status, topology));

@@ -32,6 +32,9 @@ pub(crate) struct Table {
     /// Of the parts' keys, by their numbers. Two keys with one number only wait for each other.
     holders: HashMap<u32, Name, FixedState>,
     everything: Option<Name>,
+    /// The parts without commands, whose clients are answered before they finish: how many had come before each.
+    lenders: BTreeMap<Name, u64>,
+    lenders_so_far: u64,
     /// By transaction and slot. They move with that slot, perhaps to another participant.
     replies: BTreeMap<(Name, u32), Replies>,
     decisions: BTreeMap<Name, Decision>,
@@ -53,6 +56,10 @@ impl Table {
                 self.holders.extend(part.keys.iter().map(|key| (*key, name)));
                 if part.rank() == Rank::Everything {
                     self.everything = Some(name);
+                }
+                if part.commands.is_empty() {
+                    self.lenders.insert(name, self.lenders_so_far);
+                    self.lenders_so_far += 1;
                 }
                 self.bytes += part.encoded_len();
                 self.parts.insert(name, part);
@@ -90,6 +97,7 @@ impl Table {
     fn release(&mut self, name: Name) {
         let Some(part) = self.parts.remove(&name) else { return };
         self.bytes -= part.encoded_len();
+        self.lenders.remove(&name);
         self.everything.take_if(|holder| *holder == name);
         for key in &part.keys {
             self.holders.remove(key);
@@ -128,6 +136,15 @@ impl Table {
     #[inline]
     pub(crate) fn has_locks(&self) -> bool {
         !self.parts.is_empty()
+    }
+
+    pub(crate) fn lenders_so_far(&self) -> u64 {
+        self.lenders_so_far
+    }
+
+    /// Whether one of the first `count` lenders has yet to finish.
+    pub(crate) fn has_lender_among(&self, count: u64) -> bool {
+        self.lenders.values().any(|before| *before < count)
     }
 
     pub(crate) fn locks_everything(&self) -> bool {

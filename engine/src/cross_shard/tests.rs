@@ -106,6 +106,10 @@ fn a_locked_key_is_neither_read_nor_written_until_its_part_has_finished() {
     let gates =
         ["GET b", "GET c"].map(|it| other.client.shard.engine.gate_of_read(&read, &encode(it)));
     assert_eq!(gates, [Gate::Locked, Gate::Open]);
+    let waits = |(command, loans)| {
+        other.client.shard.engine.lacks_acknowledged_write(&read, &encode(command), loans)
+    };
+    assert_eq!([("DBSIZE", 1), ("DBSIZE", 0), ("GET c", 1)].map(waits), [true, false, false]);
     assert_eq!(other.send(RecordOp::Command, &encode("DEL c b")).0, AnswerStatus::Moving);
     other.finish(decided);
     assert_eq!([other.run("GET b"), other.run("TTL b")], ["$1\r\n1\r\n", ":100\r\n"]);

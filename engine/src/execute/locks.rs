@@ -44,6 +44,30 @@ impl Engine {
             }
     }
 
+    /// Marks the arrival of a read, for [`Self::lacks_acknowledged_write`].
+    pub fn loans_so_far(&self) -> u64 {
+        self.space.transactions.lenders_so_far()
+    }
+
+    /// Whether a read is about all keys, and some were lent before it came: their transaction may be acknowledged.
+    /// It does not wait for later ones, which might never stop coming.
+    #[inline]
+    pub fn lacks_acknowledged_write(
+        &self,
+        read: &ReadHeader,
+        body: &[u8],
+        loans_before: u64,
+    ) -> bool {
+        let is_about_all_keys = || {
+            let mut args = SmallVec::new();
+            parse_array(body, &mut args).is_ok()
+                && resolve(&args).is_some_and(|(spec, _)| transaction::is_about_all_keys(spec))
+        };
+        read.op == ReadOp::Command
+            && self.space.transactions.has_lender_among(loans_before)
+            && is_about_all_keys()
+    }
+
     pub(super) fn is_command_locked(&self, db: u16, slot: Slot, body: &[u8]) -> bool {
         let mut args = SmallVec::new();
         parse_array(body, &mut args).is_ok()

@@ -7,7 +7,7 @@ use crate::store::{Clock, Keys};
 use crate::{Engine, ReadOutcome};
 use holdfast_proto::frame::ReadOp;
 use holdfast_proto::resp::{encode, parse_array};
-use holdfast_proto::snapshot_read::{Question, Step, Version};
+use holdfast_proto::snapshot_read::{Question, Recency, Step, Version};
 use holdfast_proto::transaction::{TOO_LARGE, VALUES_BYTES_MAX};
 use smallvec::SmallVec;
 
@@ -49,8 +49,14 @@ impl Engine {
         }
         let start = out.len();
         version.encode(out);
+        if question.trailer.step == Step::Date {
+            let recency = keys.space().recency(db, &question.arguments);
+            // Nothing counts the moment at which a key expires.
+            Recency { changed: if keys.saw_due() { u64::MAX } else { recency.changed }, ..recency }
+                .encode(out);
+        }
         match question.trailer.step {
-            Step::Execute => {
+            Step::Execute | Step::Date => {
                 let outcome = self.read(now_ms, db, resp3, ReadOp::Command, question.command, out);
                 if matches!(outcome, ReadOutcome::Expired | ReadOutcome::NotReadOnly) {
                     out.truncate(start);

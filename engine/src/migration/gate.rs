@@ -94,7 +94,7 @@ impl Migration {
         }
     }
 
-    /// Whether a command touches nothing but one key of this slot. Its proxy may have found the slot by former rules.
+    /// Whether a command touches nothing but one key of this slot. Its proxy may have found the slot by other rules.
     fn keeps_to(&self, slot: Slot, db: u16, body: &[u8]) -> bool {
         let mut args = SmallVec::new();
         let spec = parse_array(body, &mut args).ok().and_then(|_| command::lookup(args.first()?));
@@ -104,7 +104,7 @@ impl Migration {
                 && !spec.flags.has(flag::MOVABLEKEYS)
                 && spec.name != "move"
         });
-        let by_rules = self.rules.as_ref().zip(args.get(1));
-        has_one_key && by_rules.is_none_or(|(rules, key)| rules.slot_of(db, key) == slot)
+        let mut rules = self.rules.iter().chain(&self.next_rules);
+        has_one_key && args.get(1).is_none_or(|key| rules.all(|it| it.slot_of(db, key) == slot))
     }
 }

@@ -3,7 +3,7 @@
 
 use super::staged::StagedKeys;
 use super::stream::{self, Item};
-use super::{Move, MoveError};
+use super::{Move, MoveError, Selection};
 use crate::checkpoint::LoadError;
 use crate::config::EngineConfig;
 use crate::engine::Engine;
@@ -111,6 +111,9 @@ impl Engine {
             return Err(MoveError::Early);
         }
         let of = Move::of(step);
+        if step.next_rules.is_some() {
+            self.migration.take_rules(Selection::of(step)?);
+        }
         self.migration
             .import
             .get_or_insert_with(|| Import::new(of, ahead_ms, StagedKeys::default()));

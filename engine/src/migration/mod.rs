@@ -25,7 +25,7 @@ pub(crate) use stream::{decode_key, encode_key};
 use crate::session::blocking::Waiter;
 use crate::store::{Db, Keyspace};
 use holdfast_proto::migration::{SlotSet, slots};
-use holdfast_proto::placement::Placement;
+use holdfast_proto::placement::{Placement, Subject};
 use holdfast_proto::slot::Slot;
 use holdfast_proto::v1;
 use import::Import;
@@ -58,6 +58,8 @@ pub(crate) struct Migration {
     import: Option<Import>,
     /// The co-location rules by which keys were last frozen or given away; `None` if none ever were.
     rules: Option<Placement>,
+    /// Those that hold if the move under way is committed, if it is a step of a rule.
+    next_rules: Option<Placement>,
 }
 
 impl Default for Migration {
@@ -69,6 +71,7 @@ impl Default for Migration {
             frozen: None,
             import: None,
             rules: None,
+            next_rules: None,
         }
     }
 }
@@ -83,7 +86,10 @@ struct Move {
 
 impl Move {
     fn of(step: &v1::MoveStep) -> Self {
-        Self { id: step.id, first: step.first, last: step.last }
+        // With a step of a rule no slot moves.
+        let (first, last) =
+            if step.next_rules.is_some() { (1, 0) } else { (step.first, step.last) };
+        Self { id: step.id, first, last }
     }
 
     fn contains(self, slot: Slot) -> bool {
@@ -117,19 +123,32 @@ impl Frozen {
 struct Selection {
     slots: SlotSet,
     rules: Placement,
+    /// Only the keys that these rules place otherwise. Without the rule that changes they are in `slots`.
+    next_rules: Option<Placement>,
+}
+
+fn parse_rules(text: &str) -> Result<Placement, MoveError> {
+    Placement::parse(text).map_err(|_| MoveError::Malformed)
 }
 
 impl Selection {
     fn new(slots: SlotSet, rules: &str) -> Result<Self, MoveError> {
-        Ok(Self { slots, rules: Placement::parse(rules).map_err(|_| MoveError::Malformed)? })
+        Ok(Self { slots, rules: parse_rules(rules)?, next_rules: None })
     }
 
     fn of(step: &v1::MoveStep) -> Result<Self, MoveError> {
-        Self::new(Move::of(step).slots().collect(), &step.rules)
+        let next_rules = step.next_rules.as_deref().map(parse_rules).transpose()?;
+        Ok(Self { next_rules, ..Self::new(slots(step.first..=step.last).collect(), &step.rules)? })
     }
 
     fn contains(&self, db: u16, key: &[u8]) -> bool {
-        self.slots.contains(self.rules.slot_of(db, key))
+        match &self.next_rules {
+            None => self.slots.contains(self.rules.slot_of(db, key)),
+            Some(next) => {
+                self.rules.pinned_slot(db, key) != next.pinned_slot(db, key)
+                    && self.rules.slot_of(db, key) != next.slot_of(db, key)
+            }
+        }
     }
 
     /// The tables, by database and slot, that have keys and may have such ones.
@@ -140,12 +159,21 @@ impl Selection {
 
     /// The same for one database.
     fn tables_in(&self, db: u16, data: &Db) -> Vec<usize> {
-        let is_elsewhere =
-            self.rules.slot_of_database(db).is_some_and(|slot| !self.slots.contains(slot));
-        if data.key_count() == 0 || is_elsewhere {
+        if data.key_count() == 0 {
             return Vec::new();
         }
-        let anywhere = self.rules.rules().iter().any(|rule| self.slots.contains(rule.slot));
+        let changing = self.next_rules.as_ref().map_or_default(|next| self.rules.differences(next));
+        let is_elsewhere = match self.next_rules {
+            None => self.rules.slot_of_database(db).is_some_and(|slot| !self.slots.contains(slot)),
+            Some(_) => {
+                changing.iter().all(|it| matches!(it, Subject::Database(other) if *other != db))
+            }
+        };
+        if is_elsewhere {
+            return Vec::new();
+        }
+        let mut staying = self.rules.rules().iter().filter(|it| !changing.contains(&&it.subject));
+        let anywhere = staying.any(|rule| self.slots.contains(rule.slot));
         let slots = if anywhere { &SlotSet::all() } else { &self.slots };
         slots.iter().map(Slot::index).filter(|slot| data.slot(*slot).is_some()).collect()
     }
@@ -156,5 +184,10 @@ impl Migration {
     fn check(&self, step: &v1::MoveStep) -> Result<(), MoveError> {
         let current = step.id > self.settled && step.slots_epoch == self.epoch;
         if current { Ok(()) } else { Err(MoveError::Stale) }
+    }
+
+    /// The gate goes by them from now on.
+    fn take_rules(&mut self, selection: Selection) {
+        (self.rules, self.next_rules) = (Some(selection.rules), selection.next_rules);
     }
 }

@@ -38,7 +38,7 @@ impl Migration {
 
     /// Last, since there may be none.
     fn write_rules(&self, out: &mut Vec<u8>) {
-        if let Some(rules) = &self.rules {
+        for rules in self.rules.iter().chain(&self.next_rules) {
             plain_string(rules.describe().as_bytes(), out);
         }
     }
@@ -92,9 +92,11 @@ impl Migration {
         if let Some(of) = read_move(&mut input)? {
             state.import = Some(read_import(of, &mut input, cfg)?);
         }
-        if input.0.source.remaining() > Some(0) {
-            let rules = Placement::parse(&String::from_utf8_lossy(input.0.string()?));
-            state.rules = Some(rules.map_err(|_| LoadError::Section)?);
+        for place in [&mut state.rules, &mut state.next_rules] {
+            if input.0.source.remaining() > Some(0) {
+                let rules = Placement::parse(&String::from_utf8_lossy(input.0.string()?));
+                *place = Some(rules.map_err(|_| LoadError::Section)?);
+            }
         }
         Ok(state)
     }

@@ -8,8 +8,10 @@ use crate::session::reply::Reply;
 use crate::store::table::Keyed;
 use holdfast_proto::command;
 use holdfast_proto::frame::AnswerStatus;
-use holdfast_proto::migration::{OUTDATED, SlotSet};
+use holdfast_proto::migration::{OUTDATED, SlotSet, slots};
 use holdfast_proto::resp::parse_array;
+use holdfast_proto::slot::SLOT_COUNT;
+use holdfast_proto::transaction::split_peek;
 use holdfast_proto::v1;
 use holdfast_proto::v1::move_step::Action;
 use prost::Message;
@@ -35,10 +37,13 @@ impl Engine {
         if !self.space.transactions.lets_go(|slot| of.contains(slot), self.time_ms) {
             return Err(MoveError::Early);
         }
-        let concerned =
-            self.space.waiters.remove_where(|waiter| leaving(waiter, &selection).contains(&true));
-        let (torn, waiters): (Vec<_>, _) =
-            concerned.into_iter().partition(|waiter| leaving(waiter, &selection).contains(&false));
+        let concerned = self
+            .space
+            .waiters
+            .remove_where(|waiter| leaving(waiter, of, &selection).contains(&true));
+        let (torn, waiters): (Vec<_>, _) = concerned
+            .into_iter()
+            .partition(|waiter| leaving(waiter, of, &selection).contains(&false));
         for waiter in torn {
             // Its proxy routes it again.
             let start = out.buf.len();
@@ -47,7 +52,7 @@ impl Engine {
         }
         // The target does not know who tracks these keys.
         self.space.effects.all_changed();
-        self.migration.rules = Some(selection.rules.clone());
+        self.migration.take_rules(selection);
         self.migration.frozen = Some(Frozen::new(of, self.time_ms, waiters));
         Ok(())
     }
@@ -66,12 +71,24 @@ impl Engine {
         if step.id <= state.settled {
             return Ok(());
         }
-        let is_lost = |slot: &_| state.owned.contains(*slot) && !owned.contains(*slot);
+        // A shard that is told about all slots has recovered, and may have missed steps of rules too.
+        let has_recovered = (step.first, step.last + 1) == (0, SLOT_COUNT.into());
+        let is_lost =
+            |slot: &_| (has_recovered || state.owned.contains(*slot)) && !owned.contains(*slot);
         let lost = Selection::new(Move::of(step).slots().filter(is_lost).collect(), &step.rules)?;
         (state.owned, state.epoch, state.settled) = (owned, step.slots_epoch, step.id);
         let frozen = state.frozen.take_if(|frozen| frozen.of.id <= step.id);
         let import = state.import.take_if(|import| import.of.id <= step.id);
         self.space.export.take_if(|export| export.id() <= step.id);
+        let has_ended = !(state.frozen.is_some() || state.import.is_some());
+        if let Some((rules, next)) = state.rules.take().zip(state.next_rules.take_if(|_| has_ended))
+            && frozen.is_some()
+        {
+            let slots = slots(step.first..=step.last).collect();
+            let (moved, owned) =
+                (Selection { slots, rules, next_rules: Some(next) }, state.owned.clone());
+            self.drop_keys(&moved, |db, key| !owned.contains(lost.rules.slot_of(db, key)));
+        }
         self.release(&lost);
         for waiter in frozen.into_iter().flat_map(|frozen| frozen.waiters) {
             if !lost.slots.contains(waiter.name.slot) {
@@ -98,14 +115,15 @@ impl Engine {
         // Its waiters' sessions end anyway.
         let frozen = state.frozen.take();
         let import = state.import.take();
+        state.next_rules = None;
         let begun =
             frozen.map(|frozen| frozen.of.id).max(import.as_ref().map(|import| import.of.id));
         state.settled = state.settled.max(shard.slots_epoch).max(begun.unwrap_or(0));
         let owned = SlotSet::of(&shard.slots);
         let lost = Selection::new(SlotSet::all().without(&owned), rules)?;
         if shard.slots_epoch == state.epoch {
-            // It may lack the deletions after which the rules have changed.
-            self.drop_keys(&lost);
+            // Rules that an earlier release has changed for deleted keys have left the epoch as it was.
+            self.drop_keys(&lost, |_, _| true);
             return Ok(());
         }
         (state.owned, state.epoch) = (owned, shard.slots_epoch);
@@ -120,18 +138,18 @@ impl Engine {
 
     fn release(&mut self, lost: &Selection) {
         self.migration.rules = Some(lost.rules.clone());
-        self.drop_keys(lost);
+        self.drop_keys(lost, |_, _| true);
         self.space.transactions.drop_replies(|slot| lost.slots.contains(slot));
         lost.slots.iter().for_each(|slot| self.lanes.move_out(slot));
     }
 
-    fn drop_keys(&mut self, lost: &Selection) {
+    fn drop_keys(&mut self, lost: &Selection, has_left: impl Fn(u16, &[u8]) -> bool) {
         for (db, slot) in lost.tables(&self.space) {
             // Bucket by bucket: the names of a whole slot may take as much as it does.
             let (mut cursor, mut keys) = (0, Vec::<Box<[u8]>>::new());
             while let Some(table) = self.space.dbs[usize::from(db)].slot(slot) {
                 cursor = table.entries.scan(cursor, |entry| {
-                    if lost.contains(db, entry.key()) {
+                    if lost.contains(db, entry.key()) && has_left(db, entry.key()) {
                         keys.push(entry.key().into());
                     }
                 });
@@ -158,11 +176,11 @@ impl Engine {
 }
 
 /// For its lane and each of its keys, whether it moves. BLMOVE has a key that it does not wait for.
-fn leaving(waiter: &Waiter, selection: &Selection) -> SmallVec<bool, 8> {
-    let mut args = SmallVec::new();
-    let spec =
-        parse_array(&waiter.command, &mut args).ok().and_then(|_| command::lookup(args.first()?));
-    let keys = spec.and_then(|spec| command::keys(spec, &args).ok()).unwrap_or_default();
+fn leaving(waiter: &Waiter, of: Move, selection: &Selection) -> SmallVec<bool, 8> {
+    let mut words = SmallVec::new();
+    let args = parse_array(&waiter.command, &mut words).map_or(&[][..], |_| split_peek(&words).1);
+    let spec = args.first().and_then(|name| command::lookup(name));
+    let keys = spec.and_then(|spec| command::keys(spec, args).ok()).unwrap_or_default();
     let keys = keys.iter().map(|key| selection.contains(waiter.db, args[key.index as usize]));
-    std::iter::once(selection.slots.contains(waiter.name.slot)).chain(keys).collect()
+    std::iter::once(of.contains(waiter.name.slot)).chain(keys).collect()
 }

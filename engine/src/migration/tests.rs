@@ -327,6 +327,63 @@ fn the_replies_that_a_transaction_has_not_fetched_move_with_their_slot() {
 }
 
 #[test]
+fn a_step_of_a_rule_moves_its_keys_and_no_others_and_holds_only_them_up() {
+    let next = format!("prefix q slot {}", slot().get());
+    let of_rule = |action| v1::MoveStep {
+        first: 0,
+        last: 8000,
+        next_rules: Some(format!("{next} for 0-8000")),
+        ..step(action)
+    };
+    let [moves, stays] = ["q{b}", "{b}q"];
+    let mut pair = Pair::with(&[]);
+    for key in [moves, stays, "q{a}"] {
+        pair.source.apply(
+            RecordOp::Command,
+            WorkerId(1),
+            Slot::of_key(key.as_bytes()),
+            &crate::testing::encode(&format!("SET {key} 1")),
+        );
+    }
+    pair.source.take(&of_rule(FREEZE)).unwrap();
+    let fetch = v1::FetchPiece { offset: 0, len_max: 1 << 20, libraries: false };
+    let piece = pair.source.primary.engine.export(
+        pair.source.primary.time_ms,
+        &of_rule(Action::Fetch(fetch)),
+        &fetch,
+    );
+    pair.target.take(&of_rule(Action::Stage(piece.unwrap()))).unwrap();
+    pair.source.restart();
+    pair.target.restart();
+    let incr = |shard: &mut Shard, key: &str, slot, epoch| {
+        let body = [crate::testing::encode(&format!("INCR {key}")), stamp(epoch).into()].concat();
+        shard.apply(
+            RecordOp::Command,
+            WorkerId(epoch + 2 + u64::from(key == stays) * 2),
+            slot,
+            &body,
+        );
+        shard.answers()
+    };
+    assert_eq!(
+        [moves, stays].map(|key| incr(&mut pair.source, key, Slot::of_key(b"b"), 0)),
+        ["Moving", ":2"]
+    );
+    assert_eq!(incr(&mut pair.target, moves, slot(), 1), "Moving");
+    let theirs: SlotSet = [slot()].into_iter().collect();
+    for (shard, owned) in
+        [(&mut pair.source, SlotSet::all().without(&theirs)), (&mut pair.target, theirs)]
+    {
+        let settle = of_rule(Action::Settle(v1::SettleSlots { owned: owned.ranges() }));
+        let rules = settle.next_rules.clone().unwrap();
+        shard.take(&v1::MoveStep { slots_epoch: 1, rules, next_rules: None, ..settle }).unwrap();
+    }
+    assert_eq!(incr(&mut pair.source, moves, Slot::of_key(b"b"), 0), "Moving");
+    assert_eq!(incr(&mut pair.target, moves, slot(), 1), ":2");
+    assert_eq!(pair.source.run("DBSIZE"), ":2");
+}
+
+#[test]
 fn a_reader_for_a_group_hears_that_its_stream_was_evicted_while_it_was_frozen() {
     let waits = [
         "XGROUP CREATE {m}x g $ MKSTREAM",

@@ -14,12 +14,14 @@ use holdfast_proto::v1;
 
 /// Keys looked at in each table.
 const SAMPLES: usize = 8;
+/// A step of a rule looks through so many other keys in the time that it takes to move one.
+const PASSED_PER_MOVED: u64 = 16;
 
 impl Engine {
     /// The weight of each slot of the step, with the commands that wait in it.
     pub fn weigh(&self, step: &v1::MoveStep) -> Result<Vec<v1::SlotWeight>, MoveError> {
         let selection = Selection::of(step)?;
-        let mut weights = vec![v1::SlotWeight::default(); Move::of(step).slots().count()];
+        let mut weights = vec![v1::SlotWeight::default(); selection.slots.iter().count()];
         for (db, table) in selection.tables(&self.space) {
             let Some(keys) = self.space.dbs[usize::from(db)].slot(table) else { continue };
             let len = keys.entries.len();
@@ -28,17 +30,22 @@ impl Engine {
             let sampled: usize = samples().map(size).sum();
             for (number, entry) in samples().enumerate() {
                 let stands_for = (len - number).div_ceil(SAMPLES);
-                let slot = selection.rules.slot_of(db, entry.key());
-                if selection.slots.contains(slot) {
-                    let weight = &mut weights[slot.index() - step.first as usize];
+                let slot = match selection.next_rules {
+                    None => selection.rules.slot_of(db, entry.key()).index(),
+                    Some(_) => table.max(step.first as usize).min(step.last as usize),
+                };
+                let at = slot.checked_sub(step.first as usize);
+                let Some(weight) = at.and_then(|at| weights.get_mut(at)) else { continue };
+                if selection.contains(db, entry.key()) {
                     let bytes = (keys.data_bytes + keys.memory()) as u128;
                     weight.keys += stands_for as u64;
                     weight.bytes += (bytes * size(entry) as u128 / sampled as u128) as u64;
+                } else if number == 0 {
+                    weight.keys += len as u64 / PASSED_PER_MOVED;
                 }
             }
         }
-        for waiter in self.space.waiters.iter().filter(|it| selection.slots.contains(it.name.slot))
-        {
+        for waiter in self.space.waiters.iter().filter(|it| Move::of(step).contains(it.name.slot)) {
             weights[waiter.name.slot.index() - step.first as usize].bytes += waiter.memory() as u64;
         }
         Ok(weights)

@@ -72,6 +72,7 @@ pub(crate) struct Keyspace {
     /// Bumped by each modification of a key that hashes there.
     versions: Box<[u64]>,
     watches: watches::Watches,
+    dates: Option<versions::Dates>,
     pub(crate) recorder: Recorder,
     pub(crate) uncommitted: Uncommitted,
     pub(crate) server: Option<std::sync::Arc<dyn crate::Server>>,
@@ -161,6 +162,7 @@ impl Keyspace {
             seed,
             versions,
             watches: Default::default(),
+            dates: None,
             recorder: Recorder::default(),
             uncommitted: Uncommitted::default(),
             server: None,

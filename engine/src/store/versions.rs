@@ -10,6 +10,7 @@ use crate::store::hash;
 use crate::store::lookahead::prefetch;
 use holdfast_proto::frame::Watch;
 use holdfast_proto::slot::Slot;
+use holdfast_proto::snapshot_read::Recency;
 
 pub(crate) const WATCH_COUNTERS: usize = 1 << 16;
 /// More changes than can be lost at once.
@@ -41,6 +42,15 @@ impl Counters {
     }
 }
 
+/// When keys have changed last, by the sum of all counters then. Only an engine that is asked keeps it.
+pub(super) struct Dates {
+    sum: u64,
+    /// By a key's first counter. Few enough to stay in the processor's cache.
+    changed: Box<[u64]>,
+}
+
+const DATES: usize = 8192;
+
 /// Half of a [`Watch`]'s version. It comes back after 2^32 changes, and recoveries take it far from any that was told.
 fn shortened(version: u64) -> u32 {
     (version as u32).wrapping_add(((version / VERSIONS_LOST_MAX) as u32).wrapping_mul(0x9e37_79b9))
@@ -63,6 +73,10 @@ impl Keyspace {
         let second = &mut self.versions[counters.second()];
         *second = second.wrapping_add(1);
         self.watches.remove(counters.0);
+        if let Some(dates) = &mut self.dates {
+            dates.sum = dates.sum.wrapping_add(2);
+            dates.changed[counters.first() % DATES] = dates.sum;
+        }
         if let Some(undo) = &mut self.undo {
             undo.note_count(counters.0);
         }
@@ -72,6 +86,9 @@ impl Keyspace {
     pub(super) fn uncount_change(&mut self, key: u32) {
         for at in [Counters(key).first(), Counters(key).second()] {
             self.versions[at] = self.versions[at].wrapping_sub(1);
+        }
+        if let Some(dates) = &mut self.dates {
+            dates.sum = dates.sum.wrapping_sub(2);
         }
     }
 
@@ -83,6 +100,18 @@ impl Keyspace {
     /// A number that changes whenever the key does, and with some others.
     pub(crate) fn version(&self, db: u16, key: &[u8]) -> u64 {
         self.versions[Counters::of(db, hash::hash(self.seed, key)).first()]
+    }
+
+    /// How recently these keys have changed, at the latest.
+    pub(crate) fn recency(&mut self, db: u16, keys: &[&[u8]]) -> Recency {
+        let dates = self.dates.get_or_insert_with(|| {
+            let sum = self.versions.iter().copied().fold(0, u64::wrapping_add);
+            Dates { sum, changed: vec![sum; DATES].into() }
+        });
+        let date = |key: &&[u8]| {
+            dates.changed[Counters::of(db, hash::hash(self.seed, key)).first() % DATES]
+        };
+        Recency { now: dates.sum, changed: keys.iter().map(date).max().unwrap_or(0) }
     }
 
     pub(crate) fn watch(&mut self, db: u16, key: &[u8]) -> Watch {
@@ -112,7 +141,7 @@ impl Keyspace {
 
     /// For a repair.
     pub(crate) fn take_counters_of(&mut self, other: &Self) {
-        self.versions.copy_from_slice(&other.versions);
+        self.versions_mut().copy_from_slice(&other.versions);
         self.watches = Default::default();
     }
 
@@ -128,6 +157,7 @@ impl Keyspace {
     }
 
     pub(crate) fn versions_mut(&mut self) -> &mut [u64] {
+        self.dates = None;
         &mut self.versions
     }
 
@@ -147,7 +177,7 @@ impl Keyspace {
 
     #[cold]
     pub(super) fn add_to_all_versions(&mut self, changes: u64) {
-        for version in &mut self.versions {
+        for version in self.versions_mut() {
             *version = version.wrapping_add(changes);
         }
     }

@@ -37,7 +37,7 @@ use holdfast_platform::sync::lock;
 use holdfast_platform::{clock, private, random};
 use holdfast_proto::ids::{LogIndex, NodeId, RaftId, ShardId, Term};
 use holdfast_proto::parameters::ClusterSettings;
-use holdfast_proto::placement;
+
 use holdfast_proto::sentinel_client::{ClientError, SentinelClient};
 use holdfast_proto::topology::Rank;
 use holdfast_proto::v1;
@@ -191,7 +191,7 @@ impl Host {
         let topology = self.topology.borrow_and_update().clone();
         let heard = self.hearsay.borrow_and_update().clone();
         let amended = self.pass_on(&topology, &heard);
-        self.sync_for_rules([&topology, &amended]).await;
+
         // Before anything of a former replica is removed: a start goes by what is on the disk.
         let is_saved = self.keep_topology(&topology).await;
         self.keep_hearsay(heard, &topology, is_saved).await;
@@ -250,18 +250,6 @@ impl Host {
                 tracing::warn!(%error, "the settings that other nodes told of are not kept on disk");
             }
             _ => self.kept_hearsay = rank,
-        }
-    }
-
-    /// Co-location rules change when the keys that they concern are deleted. Those must not come back after a loss of
-    /// power: nobody would look for them here.
-    async fn sync_for_rules(&mut self, to_keep: [&v1::Topology; 2]) {
-        let kept = Arc::clone(&self.kept.borrow());
-        let are_new = to_keep.iter().any(|it| placement::text_in(it) != placement::text_in(&kept));
-        if are_new {
-            let log = self.node.log.clone();
-            // It fails only when the runtime ends.
-            let _ = self.on_disk(move || log.sync()).await;
         }
     }
 

@@ -76,8 +76,7 @@ pub(crate) struct Shell {
     pub(crate) places: BTreeMap<(ShardId, RaftId), NodeId>,
     /// The cluster's behaviour level, or the highest that this build knows.
     pub(crate) level: u16,
-    /// The cluster has co-location rules, or has had some.
-    pub(crate) has_rules: bool,
+
     /// How many voters each shard is planned to have.
     pub(crate) replicas: usize,
     #[cfg(feature = "simulation")]
@@ -99,7 +98,7 @@ impl Shell {
             replies: Replies::default(),
             places: BTreeMap::new(),
             level: EXECUTE_FIRST,
-            has_rules: false,
+
             replicas: 0,
             #[cfg(feature = "simulation")]
             probes: sim::Probes::default(),
@@ -351,7 +350,7 @@ impl ConsensusLoop {
             .map(|(s, r)| ((ShardId(s.id), RaftId(r.raft_id)), NodeId(r.node)))
             .collect();
         self.retired = group::retired(topology);
-        self.shell.has_rules = holdfast_proto::placement::text_in(topology).is_some();
+
         self.shell.replicas = topology.spec.as_ref().map_or(0, |spec| spec.replicas as usize);
         let level = u16::try_from(topology.level).unwrap_or(u16::MAX);
         self.shell.level = level.min(self.shell.node.level).max(EXECUTE_FIRST);

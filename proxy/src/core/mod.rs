@@ -54,6 +54,7 @@ use holdfast_proto::glob::Allowance;
 use holdfast_proto::ids::{ShardId, Term, WorkerId};
 use holdfast_proto::migration::LOADER_NAME;
 use holdfast_proto::parameters::ClusterSettings;
+use holdfast_proto::placement::Placement;
 use holdfast_proto::resp::encode;
 use holdfast_proto::rng::Rng;
 use holdfast_proto::transaction::STALLED_TAG;
@@ -198,7 +199,10 @@ pub struct WorkerCore {
     snapshot_group: Option<commands::SnapshotGroup>,
     /// What they hold between their rounds.
     snapshot_bytes: usize,
+    snapshot_marks: commands::SnapshotMarks,
     census: Census,
+    /// The co-location rules at the end of the resharding, if it changes them.
+    wanted_rules: Option<Placement>,
     scripts: Scripts,
     pubsub: PubSub,
     /// For subscribers' patterns, until the next tick.
@@ -265,7 +269,9 @@ impl WorkerCore {
             snapshot_reads: Slab::new(),
             snapshot_group: None,
             snapshot_bytes: 0,
+            snapshot_marks: Default::default(),
             census: Census::default(),
+            wanted_rules: None,
             scripts: Scripts::default(),
             pubsub: PubSub::new(worker.0, config.registered.clone()),
             matching: Allowance::default(),
@@ -313,6 +319,8 @@ impl WorkerCore {
             self.unpause();
         }
         self.pubsub.follow(&topology);
+        let wanted = topology.resharding.as_ref().and_then(|job| job.rules.as_deref());
+        self.wanted_rules = wanted.and_then(|text| Placement::parse(text).ok());
         self.topology = topology;
         self.take_settings();
         let (rules, epoch) = (&self.settings.colocation_rules, self.upstream.map().epoch);
@@ -322,7 +330,7 @@ impl WorkerCore {
             self.cross_shard.note_layout();
         }
         if *rules != former {
-            self.follow_rules();
+            self.follow_rules(&former);
         }
         self.take_users();
         self.finish_proposals();

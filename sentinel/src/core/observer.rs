@@ -256,11 +256,6 @@ impl Observer {
         self.leader.as_ref().map(|(_, leader)| leader.move_totals()).unwrap_or_default()
     }
 
-    /// See [`ClusterView::proxy_rules`].
-    pub fn note_proxy_rules(&mut self, proxy: ProxyId, rules: String) {
-        self.view.proxy_rules.insert(proxy, rules);
-    }
-
     /// A heartbeat has come to this follower. The leader is told: the proxy may not reach it, and would be retired.
     pub fn pass_heartbeat_on(&mut self, request: &v1::ProxyHeartbeatRequest) {
         let topology = &self.view.topology;

@@ -2,13 +2,13 @@
 //!
 //! Heartbeats are newer than the record; where they differ, they are believed first.
 
-use holdfast_proto::ids::{NodeId, ProxyId, RaftId, ShardId};
+use holdfast_proto::ids::{NodeId, RaftId, ShardId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_platform::clocks::TOLERANCE;
-use holdfast_proto::{placement, v1};
+use holdfast_proto::v1;
 
 use super::audits::{Audits, Difference};
 use super::metadata::copies::places;
@@ -117,8 +117,6 @@ pub struct ClusterView {
     pub awaited_in_archive: BTreeMap<RaftId, u64>,
     /// The last archived entry of each shard whose archiving works.
     pub archived: BTreeMap<ShardId, u64>,
-    /// The co-location rules that proxies have said they go by.
-    pub proxy_rules: BTreeMap<ProxyId, String>,
 }
 
 impl NodeView {
@@ -251,7 +249,7 @@ impl ClusterView {
             return;
         }
         self.topology = Arc::clone(topology);
-        self.proxy_rules.retain(|id, _| topology.proxies.iter().any(|proxy| proxy.id() == *id));
+
         self.nodes.retain(|id, _| topology.nodes.iter().any(|node| node.id() == *id));
         for node in &topology.nodes {
             self.nodes.entry(node.id()).or_insert_with(|| NodeView::unheard(now));
@@ -331,18 +329,6 @@ impl ClusterView {
         let replica = shard.replicas.iter().find(|replica| replica.raft_id() == raft_id);
         let status = replica.and_then(|replica| self.status(replica.node(), shard.id(), raft_id));
         status.is_some_and(|status| status.put_back)
-    }
-
-    /// Proxies that may still go by former co-location rules. Until its next move a shard cannot tell: it would take their
-    /// writes of keys that others look for elsewhere. One that stays silent is retired.
-    pub fn proxies_behind_rules(&self) -> impl Iterator<Item = ProxyId> {
-        let rules = placement::text_in(&self.topology);
-        self.topology.proxies.iter().map(v1::ProxyInfo::id).filter(move |id| {
-            match self.proxy_rules.get(id) {
-                Some(said) => said != rules.unwrap_or_default(),
-                None => rules.is_some(),
-            }
-        })
     }
 
     /// How many voters have nearly all that the primary has; 0 without a primary.

@@ -7,6 +7,7 @@ pub mod jobs;
 pub mod keys;
 pub mod names;
 pub mod resharding;
+pub mod traffic;
 
 mod access;
 mod backups;

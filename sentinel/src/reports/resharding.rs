@@ -17,6 +17,8 @@ pub struct Progress {
     /// That are left, in order.
     transfers: Vec<SlotTransfer>,
     trouble: String,
+    /// The co-location rules that it leads to. Then no slots move, but their keys are looked through.
+    rules: Option<String>,
 }
 
 impl Progress {
@@ -31,10 +33,13 @@ impl Progress {
             slots: (job.slots.saturating_sub(slots_left), job.slots),
             bytes: (job.bytes.saturating_sub(bytes_left), job.bytes),
             bytes_per_second: seen.bytes_per_second,
-            seconds_left: bytes_left.checked_div(seen.bytes_per_second).filter(|_| !job.paused),
+            seconds_left: bytes_left
+                .checked_div(seen.bytes_per_second)
+                .filter(|_| !job.paused && job.rules.is_none()),
             paused: job.paused,
             transfers: job.transfers.clone(),
             trouble: seen.trouble,
+            rules: job.rules.clone(),
         })
     }
 
@@ -50,6 +55,7 @@ impl Progress {
             "bytes_per_second": self.bytes_per_second,
             "seconds_left": self.seconds_left,
             "transfers": self.transfers.iter().map(transfer).collect::<Vec<_>>(),
+            "rules": self.rules,
             "paused": self.paused,
             "trouble": self.trouble,
         })
@@ -59,14 +65,11 @@ impl Progress {
 impl fmt::Display for Progress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { purpose, slots, bytes, .. } = self;
-        write!(
-            f,
-            "{purpose}: {} of {} slots, {} of {} MiB",
-            slots.0,
-            slots.1,
-            bytes.0 >> 20,
-            bytes.1 >> 20
-        )?;
+        let (moved, all) = (bytes.0 >> 20, bytes.1 >> 20);
+        match self.rules {
+            Some(_) => write!(f, "{purpose}: {} %", slots.0 * 100 / slots.1.max(1))?,
+            None => write!(f, "{purpose}: {} of {} slots, {moved} of {all} MiB", slots.0, slots.1)?,
+        }
         if let Some(seconds) = self.seconds_left {
             write!(
                 f,

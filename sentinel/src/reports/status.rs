@@ -29,6 +29,7 @@ pub fn status(status: &StatusReply, topology: &Topology, report: &Report) -> Val
         "version": topology.version,
         "level": topology.level,
         "resharding": super::resharding::Progress::of(status).map(|progress| progress.to_json()),
+        "cross_shard": status.traffic.as_ref().map(super::traffic::json),
         "spec": spec(&topology.spec.clone().unwrap_or_default()),
         "sentinel_leader": status.sentinel_leader,
         "last_backup_ms": status.backups.as_ref().map(|backups| backups.last_ms),

@@ -131,7 +131,7 @@ async fn set_parameters(
 ) -> Answer {
     if changes.keys().any(|name| name.eq_ignore_ascii_case(placement::SETTING)) {
         let text =
-            "rules of co-location are changed by `holdfast colocation`, which looks for keys first";
+            "rules of co-location are changed by `holdfast colocation`, which moves their keys";
         return Err(Problem::bad(text));
     }
     for (name, value) in &mut changes {

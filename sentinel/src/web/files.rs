@@ -15,7 +15,7 @@ macro_rules! file {
 
 const MODULE: &str = "text/javascript; charset=utf-8";
 
-const FILES: [(&str, &str, &[u8]); 18] = [
+const FILES: [(&str, &str, &[u8]); 19] = [
     file!("/", "text/html; charset=utf-8", "index.html"),
     file!("/style.css", "text/css; charset=utf-8", "style.css"),
     file!("/icon.svg", "image/svg+xml", "icon.svg"),
@@ -27,6 +27,7 @@ const FILES: [(&str, &str, &[u8]); 18] = [
     file!("/topology.js", MODULE, "topology.js"),
     file!("/slots.js", MODULE, "slots.js"),
     file!("/moves.js", MODULE, "moves.js"),
+    file!("/crossings.js", MODULE, "crossings.js"),
     file!("/events.js", MODULE, "events.js"),
     file!("/keys.js", MODULE, "keys.js"),
     file!("/lists.js", MODULE, "lists.js"),

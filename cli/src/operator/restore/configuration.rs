@@ -8,8 +8,9 @@ use crate::deployment::certificates::SERVER_CERT;
 use crate::deployment::client_ca;
 use crate::operator::backup::source::Source;
 use crate::operator::backup::state::State;
-use crate::operator::colocation::{self, ColocationCommand};
+use crate::operator::colocation;
 use crate::operator::parameters::present;
+use crate::operator::shard::Voice;
 use crate::output::say;
 use anyhow::{Context, ensure};
 use holdfast_proto::v1::Configuration;
@@ -134,11 +135,11 @@ impl Recovery {
         self.stored.as_ref()?.settings.get(placement::SETTING).filter(|rules| !rules.is_empty())
     }
 
-    /// Co-location rules, which can be set only while none of their keys exists.
+    /// Co-location rules, before there are keys that would have to move for them.
     pub(super) async fn restore_placement(&mut self, cluster: &ClusterArgs) {
         let Some(rules) = self.rules().cloned() else { return };
-        let command = ColocationCommand::Set { rules, force: false };
-        self.report.note("co-location rules", colocation::run(&command, cluster).await);
+        let set = async { colocation::set(&cluster.access()?, &rules, Voice::Silent).await };
+        self.report.note("co-location rules", set.await);
     }
 
     /// All the rest.

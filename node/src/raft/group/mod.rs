@@ -313,7 +313,7 @@ impl Group {
         if self.serves {
             // Not the beginning of this turn: the process may have been paused since.
             self.follow_clock(clock::monotonic(), shell);
-            self.retire(retired, shell);
+            self.retire(retired);
         }
         if !self.catch_up.is_over() {
             self.catch_up.look(now, &self.replica.status());
@@ -400,10 +400,9 @@ impl Group {
     }
 
     /// Every primary proposes all retirements anew: they do nothing the second time.
-    fn retire(&mut self, retired: &Ranges, shell: &Shell) {
+    fn retire(&mut self, retired: &Ranges) {
         self.ticks_serving = self.ticks_serving.saturating_add(1);
-        // A retired proxy may go by former rules, and nothing waits for it any more.
-        if self.ticks_serving < RETIRE_AFTER_TICKS && !shell.has_rules {
+        if self.ticks_serving < RETIRE_AFTER_TICKS {
             return;
         }
         let new: Vec<(u64, u64)> = retired.without(&self.retiring).take(RETIRE_AT_ONCE).collect();

@@ -76,6 +76,14 @@ struct Parked {
     header: ReadHeader,
     body: Bytes,
     since: Instant,
+    history: History,
+}
+
+/// What a read keeps between its attempts.
+#[derive(Default)]
+struct History {
+    /// At the first; see [`holdfast_engine::Engine::loans_so_far`].
+    loans_before: Option<u64>,
     premature: Option<Box<Premature>>,
 }
 
@@ -139,7 +147,7 @@ impl Reads {
 
     /// If not, its script runs again.
     fn has_room_for(&self, new: &Premature) -> bool {
-        let kept = self.waiting.iter().filter_map(|(_, read)| read.premature.as_deref());
+        let kept = self.waiting.iter().filter_map(|(_, read)| read.history.premature.as_deref());
         let bytes: usize =
             kept.chain([new]).map(|it| it.reply.len() + size_of_val(&it.effects[..])).sum();
         bytes as u64 <= growth_bytes_max() / 8
@@ -206,18 +214,18 @@ impl Executor {
                 self.replies.answer(batch.worker, item.header.tag, AnswerStatus::Busy, &[]);
                 continue;
             }
-            let mut premature = None;
+            let mut history = History::default();
             if let Served::Later(condition) =
-                self.serve(batch.worker, &item.header, body, now_ms, &mut premature)
+                self.serve(batch.worker, &item.header, body, now_ms, &mut history)
             {
-                premature.iter_mut().for_each(|it| it.took = clock::since(clock));
+                history.premature.iter_mut().for_each(|it| it.took = clock::since(clock));
                 let body = batch.frames.slice_ref(body);
                 let parked = Parked {
                     worker: batch.worker,
                     header: item.header,
                     body,
                     since: clock,
-                    premature,
+                    history,
                 };
                 self.park(condition, parked);
                 continue;
@@ -260,7 +268,7 @@ impl Executor {
             header: item.header,
             body: batch.frames.slice(item.body.start as usize..item.body.end as usize),
             since,
-            premature: None,
+            history: History::default(),
         };
         self.reads.next_token += 1;
         let token = self.reads.next_token;
@@ -308,7 +316,7 @@ impl Executor {
                 Condition::Behind(at) if at <= wall_ms => Some(at.max(self.engine.time_ms())),
                 // The others, and those that wait for a time from which the clock was set back.
                 _ => {
-                    parked.premature = None;
+                    parked.history.premature = None;
                     Some(wall_ms)
                 }
             };
@@ -317,15 +325,11 @@ impl Executor {
                 continue;
             };
             let (begun, took) =
-                (clock::instant(), parked.premature.as_ref().map_or_default(|it| it.took));
-            if let Served::Later(condition) = self.serve(
-                parked.worker,
-                &parked.header,
-                &parked.body,
-                now_ms,
-                &mut parked.premature,
-            ) {
-                parked.premature.iter_mut().for_each(|it| it.took = clock::since(begun));
+                (clock::instant(), parked.history.premature.as_ref().map_or_default(|it| it.took));
+            if let Served::Later(condition) =
+                self.serve(parked.worker, &parked.header, &parked.body, now_ms, &mut parked.history)
+            {
+                parked.history.premature.iter_mut().for_each(|it| it.took = clock::since(begun));
                 self.park(condition, parked);
             } else if parked.header.op != ReadOp::NameSlow {
                 let request = (parked.worker, parked.header.tag);
@@ -385,7 +389,7 @@ impl Executor {
         crowded
     }
 
-    /// Answers one read, unless it must wait. `premature` is kept with it meanwhile.
+    /// Answers one read, unless it must wait.
     #[inline]
     fn serve(
         &mut self,
@@ -393,7 +397,7 @@ impl Executor {
         read: &ReadHeader,
         body: &[u8],
         now_ms: u64,
-        premature: &mut Option<Box<Premature>>,
+        history: &mut History,
     ) -> Served {
         if self.engine.is_stale() {
             self.replies.busy(worker, read.tag);
@@ -402,7 +406,7 @@ impl Executor {
         let is_provisional = trailer_of(read, body).is_some_and(|it| it.step.is_provisional());
         let ticket = self.commit_awaited_by(worker, read).filter(|_| !is_provisional);
         self.replies.hold(ticket);
-        let served = self.answer_read(worker, read, body, now_ms, premature);
+        let served = self.answer_read(worker, read, body, now_ms, history);
         if let (Served::Yes, Some(ticket), false) =
             (&served, self.replies.holding(), is_provisional)
         {
@@ -462,9 +466,14 @@ impl Executor {
         read: &ReadHeader,
         body: &[u8],
         now_ms: u64,
-        premature: &mut Option<Box<Premature>>,
+        history: &mut History,
     ) -> Served {
         self.shared.marker.step();
+        let loans_before = *history.loans_before.get_or_insert(self.engine.loans_so_far());
+        if self.engine.lacks_acknowledged_write(read, body, loans_before) {
+            return Served::Later(Condition::Unlocked);
+        }
+        let premature = &mut history.premature;
         let kept = premature.take();
         match self.gate(read, body) {
             // A premature reply is older than the lock.

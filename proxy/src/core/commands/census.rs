@@ -1,37 +1,52 @@
-//! Which commands work only because their slots happen to share a shard: `holdfast shard add --dry-run` asks.
+//! Counts the commands whose keys are in several slots, by the prefixes of those keys. The sentinels are told with each
+//! heartbeat: they show what crosses shards, and place keys together that keep meeting.
 //!
-//! Commands of one key do not come here.
+//! Of the other commands it takes a sample, since they are what gains from keys that are spread.
 
 use super::routing::is_logged;
 use crate::core::WorkerCore;
 use crate::core::index::ClientIndex;
-use bytes::BytesMut;
 use holdfast_proto::command::{self, CommandSpec, Plan};
 use holdfast_proto::placement::Placement;
-use holdfast_proto::resp::{RawRequest, encode};
+use holdfast_proto::resp::RawRequest;
 use holdfast_proto::slot::Slot;
+use holdfast_proto::v1;
 use smallvec::SmallVec;
 use std::collections::BTreeMap;
 
-/// What has not come for a day is forgotten.
-const REMEMBERED_US: u64 = 24 * 3600 * 1_000_000;
-/// Beyond so many kinds, new prefixes are not told apart.
-const KINDS_MAX: usize = 256;
+/// Beyond so many kinds between two heartbeats, new prefixes are not told apart.
+const KINDS_MAX: usize = 128;
+/// Of one kind.
+const PREFIXES_MAX: usize = 8;
 const PREFIX_LEN_MAX: usize = 32;
+/// A shorter one without a colon would be that of unrelated keys too.
+const PREFIX_LEN_MIN: usize = 3;
+/// A prime, so as not to be in step with a client's loop.
+const SAMPLE_EVERY: u64 = 61;
 
-/// Command, database, and the prefix of all keys (or nothing).
-type Kind = (&'static str, u16, SmallVec<u8, PREFIX_LEN_MAX>);
+/// Command, database, and the prefixes with a blank behind each.
+type Kind = (&'static str, u16, SmallVec<u8, 64>);
 
-/// Of each kind, how often it came and when last.
+/// Since the last heartbeat.
 #[derive(Default)]
-pub(crate) struct Census(BTreeMap<Kind, (u64, u64)>);
+pub(crate) struct Census {
+    /// Without their names, which are in the keys.
+    meetings: BTreeMap<Kind, v1::Meeting>,
+    /// See [`v1::Traffic::others`].
+    others: BTreeMap<Vec<u8>, u64>,
+    /// The worker's count of commands then.
+    commands_before: u64,
+}
 
-/// The keys that one command or transaction needs on one shard.
+/// The keys of one command or transaction.
 #[derive(Default)]
 pub(super) struct Footprint<'a> {
     slot: Option<Slot>,
     several_slots: bool,
-    prefix: Option<&'a [u8]>,
+    /// None begins with another. The empty one stands for any key.
+    prefixes: SmallVec<&'a [u8], PREFIXES_MAX>,
+    /// Its keys have nothing to do with each other, or meet only in an import.
+    pub(super) is_loose: bool,
 }
 
 impl<'a> Footprint<'a> {
@@ -46,9 +61,7 @@ impl<'a> Footprint<'a> {
         let keys = command::keys(spec, &args).unwrap_or_default();
         for key in keys.iter().map(|key| args[key.index as usize]) {
             self.add_slot(rules.slot_of(db, key));
-            if !key.starts_with(self.prefix.get_or_insert_with(|| prefix_of(key))) {
-                self.prefix = Some(b"");
-            }
+            self.add_prefix_of(key);
         }
         let is_anywhere =
             |pattern: &[u8]| pattern.contains(&b'*') && Slot::of_pattern(pattern) != self.slot;
@@ -60,62 +73,118 @@ impl<'a> Footprint<'a> {
             }
         };
         if has_unnamed_keys && rules.slot_of_database(db).is_none() {
-            (self.several_slots, self.prefix) = (true, Some(&[][..]));
+            self.several_slots = true;
+            self.add_prefix_of(b"");
         }
     }
 
     pub(super) fn add_slot(&mut self, slot: Slot) {
         self.several_slots |= *self.slot.get_or_insert(slot) != slot;
     }
+
+    fn add_prefix_of(&mut self, key: &'a [u8]) {
+        if self.prefixes.iter().any(|known| key.starts_with(known)) {
+            return;
+        }
+        let prefix = if self.prefixes.len() < PREFIXES_MAX { prefix_of(key) } else { b"" };
+        self.prefixes.retain(|known| !known.starts_with(prefix));
+        self.prefixes.insert(self.prefixes.partition_point(|known| *known < prefix), prefix);
+    }
 }
 
-/// Up to the first colon, if a rule can be written for that.
+/// What a key likely has in common with others: up to its first colon, or else to its first digit. It ends before a
+/// hash tag, and before what a rule cannot say.
 fn prefix_of(key: &[u8]) -> &[u8] {
-    let mut writable =
-        key.iter().take(PREFIX_LEN_MAX).take_while(|c| c.is_ascii_graphic() && **c != b';');
-    &key[..writable.position(|c| *c == b':').map_or(0, |at| at + 1)]
+    let is_writable = |c: &&u8| c.is_ascii_graphic() && !b";{".contains(c);
+    let key = &key[..key.iter().take(PREFIX_LEN_MAX).take_while(is_writable).count()];
+    let colon = key.iter().position(|c| *c == b':').map(|at| at + 1);
+    let word = key.iter().take_while(|c| !c.is_ascii_digit()).count();
+    &key[..colon.unwrap_or(if word < PREFIX_LEN_MIN { 0 } else { word })]
 }
 
 impl Census {
-    pub(super) fn note(&mut self, now_us: u64, name: &'static str, db: u16, keys: &Footprint<'_>) {
-        if !keys.several_slots {
+    /// `crosses`: it needs several shards.
+    pub(super) fn note(&mut self, name: &'static str, db: u16, keys: Footprint<'_>, crosses: bool) {
+        if !keys.several_slots && !crosses {
             return;
         }
-        let mut kind: Kind = (name, db, keys.prefix.unwrap_or_default().into());
-        if self.0.len() >= KINDS_MAX && !self.0.contains_key(&kind) {
+        let mut kind: Kind = (name, db, SmallVec::new());
+        for prefix in &keys.prefixes {
+            kind.2.extend(*prefix);
+            kind.2.push(b' ');
+        }
+        if self.meetings.len() >= KINDS_MAX && !self.meetings.contains_key(&kind) {
             kind.2.clear();
         }
-        let seen = self.0.entry(kind).or_default();
-        *seen = (seen.0 + 1, now_us);
-    }
-
-    /// The reply to [`holdfast_proto::internal::CROSS_SLOT_COMMANDS`].
-    pub(super) fn report(&mut self, now_us: u64, out: &mut BytesMut) {
-        self.0.retain(|_, (_, last_us)| now_us < *last_us + REMEMBERED_US);
-        let lines = self.0.iter().map(|((name, db, prefix), (count, _))| {
-            format!("{name} {count} {db} {}\n", String::from_utf8_lossy(prefix))
-        });
-        encode::bulk(out, lines.collect::<String>().as_bytes());
+        let seen = self.meetings.entry(kind).or_default();
+        seen.count += 1;
+        seen.crossed += u64::from(crosses);
+        seen.binds |= !keys.is_loose;
     }
 }
 
 impl WorkerCore {
-    /// A command that may have several keys is sent to one shard.
+    /// Counts a command that may have several keys. `crosses`: they are on several shards.
     pub(super) fn take_census(
         &mut self,
         index: ClientIndex,
         spec: &'static CommandSpec,
         request: &RawRequest,
+        crosses: bool,
     ) {
-        let needs_one_shard = match spec.plan {
-            Plan::Shard => is_logged(spec, request) || spec.name == "sort_ro",
-
+        let binds = match spec.plan {
+            Plan::Shard => crosses || is_logged(spec, request) || spec.name == "sort_ro",
             plan => plan == Plan::Script,
         };
-        if needs_one_shard {
-            let (db, mut keys) = (self.db_of(index), Footprint::default());
+        let (db, mut keys) =
+            (self.db_of(index), Footprint { is_loose: !binds, ..Default::default() });
+        if binds {
             keys.add_command(&self.settings.colocation_rules, db, spec, request);
-            self.census.note(self.now_us, spec.name, db, &keys);
+        } else if crosses && spec.first_key == 1 {
+            let step = if spec.plan == Plan::Pairs { 2 } else { 1 };
+            request.iter().skip(1).step_by(step).for_each(|key| keys.add_prefix_of(key));
+            self.sample(spec, request);
+        }
+        self.census.note(spec.name, db, keys, crosses);
+    }
+
+    /// Called for each command that goes to one shard, or whose keys have nothing to do with each other.
+    #[inline]
+    pub(super) fn sample(&mut self, spec: &CommandSpec, request: &RawRequest) {
+        if self.stats.commands.is_multiple_of(SAMPLE_EVERY)
+            && spec.first_key == 1
+            && request.len() > 1
+        {
+            let (others, prefix) = (&mut self.census.others, prefix_of(request.arg(1)));
+            if others.len() < KINDS_MAX || others.contains_key(prefix) {
+                *others.entry(prefix.to_vec()).or_default() += SAMPLE_EVERY;
+            }
+        }
+    }
+
+    /// What was counted since the last call.
+    pub fn take_traffic(&mut self) -> v1::Traffic {
+        let before = std::mem::replace(&mut self.census.commands_before, self.stats.commands);
+        let named = |((name, db, prefixes), seen): (Kind, v1::Meeting)| v1::Meeting {
+            command: name.to_uppercase(),
+            database: db.into(),
+            prefixes: String::from_utf8_lossy(&prefixes)
+                .split_whitespace()
+                .map(str::to_owned)
+                .collect(),
+            ..seen
+        };
+        let meetings: Vec<_> =
+            std::mem::take(&mut self.census.meetings).into_iter().map(named).collect();
+        let others = std::mem::take(&mut self.census.others).into_iter();
+        v1::Traffic {
+            others: others
+                .map(|(prefix, count)| (String::from_utf8_lossy(&prefix).into(), count))
+                .collect(),
+            // CONFIG RESETSTAT begins the count anew.
+            commands: self.stats.commands.checked_sub(before).unwrap_or(self.stats.commands),
+            crossed: meetings.iter().map(|it| it.crossed).sum(),
+            meetings,
         }
     }
 }

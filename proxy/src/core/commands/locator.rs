@@ -55,7 +55,7 @@ impl Locator<'_> {
         databases
             .iter()
             .filter_map(|db| number(db))
-            .any(|db| self.rules.slot_of_database(db).is_some())
+            .any(|db| self.rules.rule_of_database(db).is_some())
     }
 
     /// Does COPY or MOVE name a database whose keys are on another shard by rule, or SORT a pattern of keys that

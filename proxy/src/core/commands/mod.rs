@@ -49,7 +49,7 @@ pub use redirect::Redirected;
 pub(crate) use scatter::Scatters;
 pub(crate) use script::Scripts;
 pub(crate) use slow::SlowRequests;
-pub(crate) use snapshot_read::{Group as SnapshotGroup, SnapshotRead};
+pub(crate) use snapshot_read::{Group as SnapshotGroup, Marks as SnapshotMarks, SnapshotRead};
 pub(crate) use tracking::{Tracking, TrackingTable};
 pub(crate) use transaction::{ExecRest, Transaction};
 pub use users::ParsedUsers;
@@ -206,7 +206,8 @@ impl WorkerCore {
     fn run(&mut self, index: ClientIndex, resolved: Resolved, request: RawRequest) {
         let goes_alone = self.topology.resharding.is_some()
             && (moves::goes_alone(&resolved, &request)
-                || self.reads_behind_write(index, &resolved));
+                || self.reads_behind_write(index, &resolved)
+                || self.may_change_slot(index, &resolved, &request));
         self.run_handler(index, resolved, request);
         if goes_alone {
             self.stall_for_last_reply(index);

@@ -15,9 +15,10 @@ use crate::core::index::{ClientIndex, ShardIndex};
 use crate::core::upstream::{Kind, Owner, Request, is_single_key, may_block};
 use crate::core::{WorkerCore, respond};
 use bytes::{Bytes, BytesMut};
-use holdfast_proto::acl::split_caller;
+use holdfast_proto::acl::{split_caller, split_rules};
 use holdfast_proto::command::{self, CommandSpec};
 use holdfast_proto::frame::{AnswerStatus, ReadOp, RecordOp, Watch, flags};
+use holdfast_proto::placement::Placement;
 use holdfast_proto::resp::{Args, RawRequest, encode, parse_array};
 use holdfast_proto::transaction::split_peek;
 use smallvec::SmallVec;
@@ -87,7 +88,7 @@ impl Locator<'_> {
     }
 
     fn holds_command(&self, on: ShardIndex, needed: &mut u8, db: &mut u16, args: &[&[u8]]) -> bool {
-        let args = split_peek(split_caller(args).1).1;
+        let (rules, args) = (split_rules(args).0, split_peek(split_caller(args).1).1);
         let Ok(spec) = command::resolve(args[0], args.get(1).copied()) else { return true };
         match handler_of(spec) {
             Handler::Local(_) if spec.name == "select" => {
@@ -98,6 +99,10 @@ impl Locator<'_> {
                 return true;
             }
             Handler::Script if self.map.has_several_shards() => {
+                // By other rules it would take keys for its own that have left.
+                if rules.unwrap_or_default() != self.rules.describe().as_bytes() {
+                    return false;
+                }
                 *needed |= flags::OWN_SLOTS;
             }
             Handler::Script
@@ -138,20 +143,36 @@ impl WorkerCore {
     }
 
     /// The co-location rules have changed: for what clients have begun that is as if slots had moved.
-    pub(in crate::core) fn follow_rules(&mut self) {
+    pub(in crate::core) fn follow_rules(&mut self, former: &Placement) {
         let rules = &self.settings.colocation_rules;
         self.upstream.follow_rules(|map, request| Locator { rules, map }.holds(request));
         let all: Vec<ClientIndex> = self.clients.iter().map(|(index, _)| index).collect();
         for index in all {
             let Some(client) = self.clients.get_mut(index) else { continue };
-            if client.watches.is_some() {
+            if client
+                .watches
+                .as_ref()
+                .is_some_and(|it| it.slots.keys().any(|slot| former.may_move(rules, *slot)))
+            {
                 client.lose_watches(super::Unguarded::Lost);
             }
             client.forget_slots_of_reads();
-            if let Some(handle) = client.blocked {
-                self.upstream.unblock_if_outdated(handle);
-            }
         }
+    }
+
+    /// Whether the key of a command may leave its lane's slot by a change of rules that is under way.
+    pub(super) fn may_change_slot(
+        &self,
+        index: ClientIndex,
+        resolved: &Resolved,
+        request: &RawRequest,
+    ) -> bool {
+        let Some(wanted) = self.wanted_rules.as_ref().filter(|_| resolved.spec.first_key == 1)
+        else {
+            return false;
+        };
+        let subjects = self.settings.colocation_rules.differences(wanted);
+        request.len() > 1 && subjects.iter().any(|it| it.has(self.db_of(index), request.arg(1)))
     }
 
     /// Such a read or message is held up when the slot of that write moves, and those sent after the write's reply

@@ -5,7 +5,7 @@ use super::local::{LocalCommand, is_word};
 use crate::core::index::ClientIndex;
 use crate::core::{Action, ClientKey, Now, Stats, WorkerCore, respond};
 use bytes::{Bytes, BytesMut};
-use holdfast_proto::internal::CROSS_SLOT_COMMANDS;
+
 use holdfast_proto::resp::reply::{self, Value};
 use holdfast_proto::resp::{Args, RawRequest, encode};
 use std::collections::VecDeque;
@@ -61,9 +61,7 @@ fn merge_of(request: &RawRequest) -> Option<Merge> {
         return None;
     }
     let (name, sub) = (request.arg(0), request.arg(1));
-    if is_word(name, "debug") {
-        return is_word(sub, CROSS_SLOT_COMMANDS[1]).then_some(Merge::Join);
-    }
+
     if is_word(name, "config") {
         return is_word(sub, "resetstat").then_some(Merge::Own);
     }

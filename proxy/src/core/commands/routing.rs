@@ -156,9 +156,10 @@ impl WorkerCore {
         if self.upstream.has_no_room(shard) {
             return self.park_for_shard(index, shard, request);
         }
+        self.sample(resolved.spec, &request);
         let single = is_single_key(resolved.spec);
         if !single {
-            self.take_census(index, resolved.spec, &request);
+            self.take_census(index, resolved.spec, &request, false);
         }
         let write = is_logged(resolved.spec, &request);
         let may_block = write && resolved.spec.is_blocking();

@@ -150,7 +150,7 @@ impl WorkerCore {
                     // Its user may not have the right to EVAL.
                     return self.park_for_shard(index, full, as_sent.unwrap_or(request));
                 }
-                self.take_census(index, resolved.spec, &request);
+                self.take_census(index, resolved.spec, &request, false);
                 let logged = resolved.spec.is_logged();
                 let kind = if logged { WRITE_COMMAND } else { READ_COMMAND };
                 let track = if self.tracks_now(index) { flags::TRACK } else { 0 };

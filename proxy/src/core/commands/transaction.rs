@@ -405,9 +405,10 @@ impl WorkerCore {
                 .reply_error(index, &format!("EXECABORT {}", &respond::NO_TRANSACTIONS[4..]));
         }
         let Some(client) = self.clients.get(index) else { return };
-        let keys =
+        let mut keys =
             transaction.footprint(&self.settings.colocation_rules, client.db, watches.as_deref());
-        self.census.note(self.now_us, resolved.spec.name, client.db, &keys);
+        keys.is_loose = client.name() == holdfast_proto::migration::LOADER_NAME.as_bytes();
+        self.census.note(resolved.spec.name, client.db, keys, place.is_none());
         let rules = self.rules_of_scripts();
         let commands = transaction.records().map(|request| match is_script(request) {
             true => client.account.script_body(request, rules.as_deref()),

@@ -49,6 +49,24 @@ fn a_lock_that_comes_late_is_used_if_no_other_was_held_meanwhile() {
 }
 
 #[test]
+fn a_client_does_not_wait_for_a_shard_that_has_only_lent_a_key() {
+    let (mut world, client, [a, b, _]) = three_shards();
+    world.send(client, &format!("RENAME {a} {b}"));
+    let lock = world.received_one(1);
+    answer(&mut world, 1, &lock, Outcome::Locked(Loan::default()));
+    let parts = vec![Changes { slot: lock.header().slot.get().into(), changes: Vec::new() }];
+    let commit = world.received_one(0);
+    answer(
+        &mut world,
+        0,
+        &commit,
+        Outcome::Committed(Committed { reply: "*1\r\n+OK\r\n".into(), parts }),
+    );
+    assert_eq!(world.told(client), "+OK\r\n");
+    assert_matches!(step_of(&world.received_one(1)), Step::Finish(it) if it.is_committed);
+}
+
+#[test]
 fn after_a_commit_that_is_not_answered_only_the_home_may_abort() {
     let (mut world, client, [a, b, _]) = three_shards();
     world.send(client, &format!("MSET {a} 1 {b} 2"));

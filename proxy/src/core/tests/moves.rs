@@ -225,16 +225,13 @@ fn a_write_whose_key_has_left_its_lane_by_a_new_rule_may_be_tried_again() {
 }
 
 #[test]
-fn a_wait_that_is_under_way_when_a_rule_takes_its_key_elsewhere_is_ended() {
-    let (mut world, client, [key, _]) = resharding();
-    world.send(client, &format!("BLPOP {key} 0"));
-    let sent = world.received_one(0);
+fn nothing_is_sent_behind_a_command_whose_key_a_rule_is_about_to_take() {
+    let (mut world, client, [stays, moves]) = resharding();
     let mut topology = (*world.core.topology).clone();
-    let rules = ("colocation-rules".to_owned(), "database 0 slot 16383".to_owned());
-    topology.spec.as_mut().unwrap().settings.extend([rules]);
+    topology.resharding.as_mut().unwrap().rules = Some(format!("prefix {moves}"));
     world.core.topology(Arc::new(topology), world.now());
-    world.answer(0, sent.tag(), AnswerStatus::Blocked, b"");
-    assert_eq!(world.received_one(0).header().op, holdfast_proto::frame::RecordOp::Unblock);
+    world.send(client, &format!("INCR {stays}\nINCR {moves}\nINCR {stays}"));
+    assert_eq!(world.received(0).len(), 2);
 }
 
 #[test]

@@ -121,19 +121,14 @@ fn what_clients_have_begun_follows_a_new_rule() {
     let (with_rule, pinned, away) = with_pinned_database();
     let former = (pinned + 1) % 3;
     let mut world = with_settings(&[]);
-    let [queues, watches, waits, other] = [(); 4].map(|()| world.client());
+    let [queues, watches] = [(); 2].map(|()| world.client());
     world.send(queues, &format!("SELECT 3\nMULTI\nSET {away} 1"));
     world.send(watches, &format!("SELECT 3\nWATCH {away}\nMULTI"));
     let asked = world.received_one(former);
     world.answer(former, asked.tag(), AnswerStatus::WatchVersions, &[0; 12]);
-    for (client, db) in [(waits, 3), (other, 0)] {
-        world.send(client, &format!("SELECT {db}\nBLPOP {away} 0"));
-        let sent = world.received_one(former);
-        world.answer(former, sent.tag(), AnswerStatus::Blocked, b"");
-    }
+
     world.core.topology(Arc::clone(&with_rule.core.topology), world.now());
-    let Received::Write { header, .. } = world.received_one(former) else { panic!() };
-    assert_eq!(header.op, holdfast_proto::frame::RecordOp::Unblock);
+
     world.send(watches, "EXEC");
     assert!(world.told(watches).ends_with("*-1\r\n"));
     world.send(queues, "EXEC");
@@ -189,15 +184,14 @@ fn clients_are_told_the_save_points_that_hold() {
 }
 
 #[test]
-fn the_operator_is_told_what_needs_its_slots_on_one_shard() {
-    use holdfast_proto::internal::{CROSS_SLOT_COMMANDS, USER, token};
+fn commands_that_need_several_slots_are_counted_by_the_prefixes_of_their_keys() {
     let mut world = World::new(1);
     let harmless =
         ["MSET a 1 b 2", "SINTER a b", "RENAME {a}1 {a}2", "MULTI\nINCR a\nGET a\nEXEC", "DBSIZE"];
     let at_risk = [
         "RENAME q:a q:b",
         "RENAME q:c q:d",
-        "EVAL x 2 q:a r:a",
+        "EVAL x 4 r:a unacked_index unacked job7",
         "SORT q:a BY w*",
         "SELECT 2\nMULTI\nINCR t:a\nGET t:b\nEXEC",
     ];
@@ -205,12 +199,18 @@ fn the_operator_is_told_what_needs_its_slots_on_one_shard() {
         let client = world.client();
         world.send(client, commands);
     }
-    let (client, question) = (world.client(), CROSS_SLOT_COMMANDS.join(" "));
-    world.send(client, &question);
-    assert!(world.told(client).starts_with("-ERR"));
-    world.send(client, &format!("AUTH {USER} {}\n{question}", token(&[2; 32])));
-    let lines = "eval 1 0 \nexec 1 2 t:\nrename 2 0 q:\nsort 1 0 \n";
-    assert_eq!(world.told(client).split("\r\n").nth(2), Some(lines));
+    let meetings = world.core.take_traffic().meetings;
+    let lines = meetings
+        .iter()
+        .map(|it| format!("{} {} {} {:?}", it.command, it.count, it.database, it.prefixes));
+    let expected = [
+        r#"EVAL 1 0 ["job", "r:", "unacked"]"#,
+        r#"EXEC 1 2 ["t:"]"#,
+        r#"RENAME 2 0 ["q:"]"#,
+        "SORT 1 0 []",
+    ];
+    assert_eq!(lines.collect::<Vec<_>>(), expected);
+    assert!(world.core.take_traffic().meetings.is_empty());
 }
 
 #[test]

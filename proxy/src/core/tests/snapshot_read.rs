@@ -2,7 +2,7 @@
 
 use super::moves::{commit, refuse_all};
 use super::*;
-use holdfast_proto::snapshot_read::{Question, Step, Trailer, Version};
+use holdfast_proto::snapshot_read::{Question, Recency, Step, Trailer, Version};
 
 fn two_shards() -> (World, ClientKey, [String; 2]) {
     let mut world = World::new(2);
@@ -37,6 +37,22 @@ fn a_change_between_the_rounds_repeats_the_read_and_nothing_overtakes_it() {
     round(&mut world, 2, "");
     assert_eq!(world.told(client), "*2\r\n+new\r\n+new\r\n");
     assert_eq!(world.received_one(0).text(), format!("GET {a}"));
+}
+
+#[test]
+fn keys_that_are_older_than_the_shards_last_answers_need_no_second_round() {
+    let mut world = World::with(v1::Topology { level: 36, ..topology(2, "") });
+    let (client, [a, b]) = (world.client(), [1, 2].map(|shard| key_of_shard(shard, 2)));
+    for (now, changed, is_enough) in [(5, 0, false), (9, 5, true), (20, 10, false)] {
+        world.send(client, &format!("MGET {a} {b}"));
+        let mut content = Vec::new();
+        Recency { now, changed }.encode(&mut content);
+        round(&mut world, 0, &format!("{}*1\r\n+x\r\n", String::from_utf8(content).unwrap()));
+        if !is_enough {
+            assert_eq!(round(&mut world, 0, "").step, Step::Validate);
+        }
+        assert_eq!(world.told(client), "*2\r\n+x\r\n+x\r\n");
+    }
 }
 
 #[test]

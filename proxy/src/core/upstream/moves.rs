@@ -1,11 +1,11 @@
 //! Requests follow their slots, with the same lane and seq. Only the topology says where a slot is; a shard that
 //! answers [`Moving`](holdfast_proto::frame::AnswerStatus::Moving) is asked again until the two agree.
 
+use super::Upstream;
 use super::request::{Kind, NONE, Progress, Request};
 use super::router::Router;
-use super::{Handle, Upstream};
 use crate::core::index::{ClientIndex, RequestIndex, ShardIndex};
-use holdfast_proto::frame::{ReadOp, RecordOp, UnblockReason};
+use holdfast_proto::frame::{ReadOp, RecordOp};
 use std::collections::BTreeMap;
 
 /// Between two attempts: a part of what the request has waited, for each attempt of a write takes room in the log.
@@ -75,13 +75,6 @@ impl Upstream {
         if self.router.has_several_shards() {
             let all: Vec<ShardIndex> = self.router.shards.indices().collect();
             self.follow_slots(&all, holds);
-        }
-    }
-
-    /// A shard hears of rules only with a move: it would let the command wait where its keys are no longer.
-    pub(crate) fn unblock_if_outdated(&mut self, handle: Handle) {
-        if self.requests.resolve(handle).is_some_and(|request| request.outdated) {
-            self.unblock_now_or_when_blocked(handle, UnblockReason::Error);
         }
     }
 

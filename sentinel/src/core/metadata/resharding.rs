@@ -2,12 +2,13 @@
 
 pub use super::stored::{BeginResharding, ReshardChange, reshard_change::Step as ReshardStep};
 use holdfast_proto::migration::{SlotSet, slots};
-use holdfast_proto::v1;
 use holdfast_proto::v1::MovePhase;
+use holdfast_proto::{placement, v1};
 
 use super::command::Command;
 use super::shards::{check_placed, founders};
 use super::state::{Applied, Metadata, Outcome, Rejection};
+use crate::core::resharding::rules;
 
 impl From<ReshardStep> for Command {
     fn from(step: ReshardStep) -> Self {
@@ -80,7 +81,14 @@ impl Metadata {
             basis == (begin.last_shard_id, begin.last_move_id),
             "shards or slots have changed since the plan was made",
         )?;
+        let rules = placement::text_in(topology).unwrap_or_default();
+        require(
+            begin.former_rules.as_ref().is_none_or(|it| it == rules),
+            "the co-location rules have changed since the plan was made",
+        )?;
         let mut spec = topology.spec.clone().unwrap_or_default();
+        spec.settings
+            .extend(begin.rules.clone().map(|rules| (placement::SETTING.to_owned(), rules)));
         begin.added.iter().try_for_each(|placed| check_placed(topology, &spec, &placed.nodes))?;
         for (id, placed) in (begin.last_shard_id + 1..).zip(&begin.added) {
             let replicas = founders(placed, &mut last_raft_id);
@@ -100,13 +108,13 @@ impl Metadata {
         topology.last_shard_id = last_shard_id(topology);
         topology.resharding = Some(v1::Resharding { begun_ms, ..begin.resharding.clone() });
         self.last_raft_id = last_raft_id;
-        let v1::Resharding { purpose, slots, bytes, .. } = &begin.resharding;
-        self.event(
-            "resharding-begun",
-            0,
-            0,
-            format!("{purpose}: {slots} slots with {} MiB move", bytes >> 20),
-        );
+        let v1::Resharding { purpose, slots, bytes, rules, .. } = &begin.resharding;
+        let text = match (rules, &begin.rules) {
+            (Some(rules), _) => format!("{purpose} to '{rules}'"),
+            (_, Some(rules)) => format!("{purpose}, under the rules '{rules}'"),
+            _ => format!("{purpose}: {slots} slots with {} MiB move", bytes >> 20),
+        };
+        self.event("resharding-begun", 0, 0, text);
         Ok(())
     }
 
@@ -125,18 +133,20 @@ impl Metadata {
         spec.shards = topology.shards.len() as u32;
         if left == 0 {
             spec.memory_shares = job.memory_shares;
+            spec.settings
+                .extend(job.rules.clone().map(|rules| (placement::SETTING.to_owned(), rules)));
         }
         for v1::ShardInfo { id, .. } in empty {
             self.event("shard-removed", id, 0, format!("shard {id} has no slots and is removed"));
         }
         self.backups.owe();
         let seconds = now_ms.saturating_sub(job.begun_ms) as f64 / 1000.0;
-        let text = format!(
-            "{}: {} of {} slots moved in {seconds:.1} s",
-            job.purpose,
-            job.slots - left,
-            job.slots
-        );
+        let (purpose, moved, slots) = (&job.purpose, job.slots - left, job.slots);
+        let text = match job.rules {
+            None => format!("{purpose}: {moved} of {slots} slots moved in {seconds:.1} s"),
+            Some(_) if left == 0 => format!("{purpose}: done in {seconds:.1} s"),
+            Some(_) => format!("{purpose}: {} % done in {seconds:.1} s", moved * 100 / slots),
+        };
         self.event(if left == 0 { "resharding-done" } else { "resharding-aborted" }, 0, 0, text);
         Ok(())
     }
@@ -170,7 +180,15 @@ impl Metadata {
 
     fn commit_move(&mut self, id: u64) -> Result<(), Rejection> {
         let part = self.decide(id, MovePhase::Committed)?;
-        let moved: SlotSet = slots(part.first..=part.last).collect();
+        let (topology, mut moved) = (self.topology_mut()?, slots(part.first..=part.last).collect());
+        if let Some(rules) = rules::after_step(topology, part.last) {
+            topology
+                .spec
+                .get_or_insert_default()
+                .settings
+                .insert(placement::SETTING.to_owned(), rules);
+            (topology.rules_epoch, moved) = (id, SlotSet::of(&[]));
+        }
         let source = self.shard_mut(part.from)?;
         (source.slots, source.slots_epoch) =
             (SlotSet::of(&source.slots).without(&moved).ranges(), id);

@@ -26,7 +26,7 @@ const HELD_MS: u64 = 45_000;
 /// So many moves of the same slots have failed, or all but the last: that need not be waited for.
 const MOVES_IN_VAIN: u64 = 4;
 /// Before the purpose of a resharding that nobody has asked for.
-const AUTOMATIC: &str = "automatic ";
+pub const AUTOMATIC: &str = "automatic ";
 
 /// Of the leading sentinel. Its successor begins to count anew.
 #[derive(Default)]
@@ -69,8 +69,8 @@ impl Balancer {
         (waits || fails) && is_its_hour(view, unix_ms)
     }
 
-    /// The order for a rebalance, if one may begin. Repair goes before balance, and bytes before load, which has
-    /// yet to be measured ([`super::load::is_strained`]).
+    /// The order for a rebalance, if one may begin. Bytes go before load, which has yet to be measured
+    /// ([`super::load::is_strained`]).
     pub fn due(&self, view: &ClusterView, unix_ms: u64) -> Option<v1::ReshardRequest> {
         let (topology, settings) = (&view.topology, view.topology.settings());
         let sizes: Vec<u64> = topology.shards.iter().map(|shard| size(view, shard)).collect();
@@ -80,19 +80,17 @@ impl Balancer {
         let borne = (mean * UNEVEN_PERCENT / 100).max(if is_tight { 0 } else { UNEVEN_BYTES });
         let is_uneven = sizes.iter().any(|size| size.abs_diff(mean) > borne);
         let pause_ms = if is_tight && is_uneven { self.tight_pause_ms(unix_ms) } else { HOUR_MS };
-        let is_allowed = is_its_hour(view, unix_ms) && rested_ms(view, unix_ms) >= pause_ms;
-        let is_calm = plan::obstacle(view).is_none()
-            && topology.nodes.iter().all(|node| plan::serves(view, node) || !view.hosts(node.id()))
-            && topology.shards.iter().all(|shard| view.copies(shard) == shard.replicas.len());
-        (is_allowed && is_calm && sizes.len() > 1).then(|| v1::ReshardRequest {
-            order: Some(if is_uneven {
-                Order::Rebalance(true)
-            } else {
-                Order::RebalanceLoad(true)
-            }),
-            bytes_per_second: settings.rebalance_rate,
-            nonce: unix_ms,
-            ..Default::default()
+        (rested_ms(view, unix_ms) >= pause_ms && may_move_unasked(view, unix_ms)).then(|| {
+            v1::ReshardRequest {
+                order: Some(if is_uneven {
+                    Order::Rebalance(true)
+                } else {
+                    Order::RebalanceLoad(true)
+                }),
+                bytes_per_second: settings.rebalance_rate,
+                nonce: unix_ms,
+                ..Default::default()
+            }
         })
     }
 
@@ -120,6 +118,16 @@ impl Balancer {
         let recent = self.early_ms.iter().filter(|ms| unix_ms.abs_diff(**ms) < EARLY_COUNTS_MS);
         recent.fold(TIGHT_PAUSE_MS, |pause_ms, _| HOUR_MS.min(2 * pause_ms))
     }
+}
+
+/// Whether a resharding that nobody has ordered may begin. Repair goes first.
+pub fn may_move_unasked(view: &ClusterView, unix_ms: u64) -> bool {
+    let topology = &view.topology;
+    topology.shards.len() > 1
+        && is_its_hour(view, unix_ms)
+        && plan::obstacle(view).is_none()
+        && topology.nodes.iter().all(|node| plan::serves(view, node) || !view.hosts(node.id()))
+        && topology.shards.iter().all(|shard| view.copies(shard) == shard.replicas.len())
 }
 
 /// Since the last resharding, either way: the clocks may have been ahead.

@@ -2,6 +2,9 @@
 //! the last is staged. When the target has caught up the source freezes the slots, and the rest follows.
 //!
 //! Nothing here is repaired. Whatever goes wrong, the move is aborted and another one begun.
+//!
+//! A step of a rule within one shard copies nothing. It only freezes, which waits for the transactions that go by the
+//! former rules.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -55,7 +58,7 @@ impl Copy {
             primaries: [transfer.from(), transfer.to()].map(|shard| view.serving(shard)),
             source_bytes: size_of_source(view, &transfer),
             slots_bytes: 0,
-            stage: Stage::Copying,
+            stage: if transfer.from == transfer.to { Stage::CaughtUp } else { Stage::Copying },
             offset: 0,
             pieces: VecDeque::new(),
             frozen_at: None,
@@ -135,6 +138,9 @@ impl Copy {
                     self.stage = Stage::CaughtUp;
                 }
                 self.pieces.push_back((piece, now));
+            }
+            (Action::Freeze(_), _) if self.of.transfer.is_some_and(|it| it.from == it.to) => {
+                self.stage = Stage::Sealed
             }
             (Action::Freeze(_), _) => self.stage = Stage::Frozen,
             (Action::Stage(piece), _) if piece.last => self.stage = Stage::Sealed,

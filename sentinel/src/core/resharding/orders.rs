@@ -32,6 +32,8 @@ pub(super) fn step(
         first: *slots.start(),
         last: *slots.end(),
         rules: rules.cloned().unwrap_or_default(),
+        next_rules: super::rules::after_step(&view.topology, *slots.end())
+            .filter(|_| !matches!(action, Action::Settle(_))),
         patience_s: PATIENCE_S,
         action: Some(action),
     }

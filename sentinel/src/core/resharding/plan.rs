@@ -4,12 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_proto::ids::{NodeId, ShardId};
 use holdfast_proto::migration::{self, SlotSet};
+use holdfast_proto::placement::{self, Placement};
 use holdfast_proto::slot::{SLOT_COUNT, Slot};
 use holdfast_proto::v1;
 use holdfast_proto::v1::reshard_request::Order;
 
-use super::load;
 use super::weights::{Weights, is_full_cache};
+use super::{load, rules};
 use crate::core::metadata::command::PlacedShard;
 use crate::core::metadata::resharding::{BeginResharding, ReshardStep, last_shard_id};
 use crate::core::placement::{Site, place_beside};
@@ -97,6 +98,9 @@ pub fn plan(
         Some(Order::MoveSlots(wanted)) => {
             (format!("slots to shard {:#}", wanted.to()), chosen(view, wanted)?)
         }
+        Some(Order::SetRules(text)) => {
+            return change_rules(view, request, Placement::parse(text)?.completed());
+        }
         _ => return Err("this build does not know the request".to_owned()),
     };
     let transfers = weights.in_order(shards, &weights.transfers(&moves));
@@ -116,6 +120,33 @@ pub fn plan(
         added,
         last_shard_id,
         last_move_id,
+        ..Default::default()
+    }))
+}
+
+fn change_rules(
+    view: &ClusterView,
+    request: &v1::ReshardRequest,
+    wanted: Placement,
+) -> Result<Option<BeginResharding>, String> {
+    let topology = &view.topology;
+    let transfers = rules::transfers(topology, &wanted);
+    let resharding = v1::Resharding {
+        slots: transfers.iter().map(v1::SlotTransfer::slot_count).sum(),
+        bytes_per_second: request.bytes_per_second,
+        memory_shares: topology.spec.as_ref().map_or(1, v1::ClusterSpec::memory_divisor),
+        nonce: request.nonce,
+        transfers,
+        purpose: "change of co-location rules".to_owned(),
+        rules: Some(wanted.describe()),
+        ..Default::default()
+    };
+    Ok((wanted != rules::present(topology)).then(|| BeginResharding {
+        resharding,
+        last_shard_id: last_shard_id(topology),
+        last_move_id: topology.last_move_id,
+        former_rules: Some(placement::text_in(topology).unwrap_or_default().to_owned()),
+        ..Default::default()
     }))
 }
 
@@ -232,6 +263,9 @@ pub fn check_memory(
     plan: &BeginResharding,
     weights: &Weights,
 ) -> Result<(), String> {
+    if plan.resharding.rules.is_some() {
+        return Ok(());
+    }
     let moves = plan.resharding.transfers.iter().flat_map(|part| {
         migration::slots(part.first..=part.last).map(|slot| (slot, (part.from(), part.to())))
     });
@@ -240,7 +274,14 @@ pub fn check_memory(
 
 /// A plan in words.
 pub fn describe(view: &ClusterView, plan: &BeginResharding) -> Vec<String> {
-    let mut steps = Vec::new();
+    let wanted = plan.rules.as_ref().or(plan.resharding.rules.as_ref());
+    let wanted = wanted.and_then(|text| Placement::parse(text).ok());
+    let mut steps =
+        wanted.map_or_default(|it| rules::describe(&rules::present(&view.topology), &it));
+    if plan.resharding.rules.is_some() {
+        steps.extend(steps.is_empty().then(|| "no key changes its slot".to_owned()));
+        return steps;
+    }
     for (id, placed) in (plan.last_shard_id + 1..).zip(&plan.added) {
         let nodes: Vec<String> = placed.nodes.iter().map(u64::to_string).collect();
         steps.push(format!("shard {id} is created on node(s) {}", nodes.join(", ")));

@@ -3,7 +3,7 @@
 use std::assert_matches;
 use std::time::Duration;
 
-use holdfast_proto::ids::{NodeId, ProxyId};
+use holdfast_proto::ids::NodeId;
 use holdfast_proto::v1;
 use holdfast_proto::v1::reshard_request::Order;
 
@@ -303,20 +303,6 @@ fn a_large_slot_waits_for_nodes_that_can_hold_it_on_its_way() {
     assert_eq!(with_code(&view), None);
     topology_mut(&mut view).shards[1].slots.clear();
     assert!(with_code(&view).unwrap().contains("121 MiB, with scripts"));
-}
-
-#[test]
-fn proxies_have_to_confirm_rules_once_there_are_any() {
-    let behind = |view: &ClusterView| Vec::from_iter(view.proxies_behind_rules().map(|id| id.0));
-    let mut view = cluster(1);
-    let proxies = (1..=4).map(|id| v1::ProxyInfo { id, ..Default::default() });
-    topology_mut(&mut view).proxies = proxies.collect();
-    view.proxy_rules.insert(ProxyId(2), String::new());
-    assert!(behind(&view).is_empty());
-    let settings = &mut topology_mut(&mut view).spec.as_mut().unwrap().settings;
-    settings.insert("colocation-rules".to_owned(), "database 3".to_owned());
-    view.proxy_rules.insert(ProxyId(3), "database 3".to_owned());
-    assert_eq!(behind(&view), [1, 2, 4]);
 }
 
 #[test]

@@ -89,7 +89,26 @@ impl Weights {
         Ok(questions)
     }
 
-    /// Takes the answer to one of them.
+    /// What they are to be asked for how much one slot would hold under other co-location rules.
+    pub fn questions_about(
+        view: &ClusterView,
+        slot: Slot,
+        rules: &str,
+    ) -> Result<Vec<NodeOrder>, ShardId> {
+        let question = |shard: ShardId| {
+            let (number, action) = (slot.get().into(), Action::Weigh(v1::WeighSlots::default()));
+            let step = orders::step(view, shard, number..=number, action);
+            let order = Order::MoveSlots(v1::MoveStep {
+                rules: rules.to_owned(),
+                next_rules: None,
+                ..step
+            });
+            Ok(NodeOrder { node: view.serving(shard).ok_or(shard)?.node, shard, order })
+        };
+        view.topology.shards.iter().map(|shard| question(shard.id())).collect()
+    }
+
+    /// Takes the answer to one of [`Weights::questions`].
     pub fn hear(&mut self, question: &NodeOrder, reply: &v1::OrderReply) {
         let Order::MoveSlots(step) = &question.order else { return };
         for (known, weight) in self.slots.iter_mut().skip(step.first as usize).zip(&reply.weights) {
@@ -275,7 +294,8 @@ pub(super) fn obstacle_with(
     {
         return Some(format!("shard {shard:#} has no primary"));
     }
-    let (target, settings) = (view.shard(part.to())?, view.topology.settings());
+    let (target, settings) =
+        (view.shard(part.to()).filter(|_| part.from != part.to)?, view.topology.settings());
     let share = settings.maxmemory / u64::from(view.topology.spec.as_ref()?.memory_divisor());
     if share > 0 && !is_full_cache(view) && size(view, target) + part.bytes > share {
         return Some(format!(

@@ -88,7 +88,7 @@ impl WorkerCore {
         if body.len() + transaction::VALUES_BYTES_MAX * 2 > super::routing::BODY_BYTES_MAX {
             return self.reject(index, resolved.index, "ERR the command is too long");
         }
-        self.take_census(index, resolved.spec, &request);
+        self.take_census(index, resolved.spec, &request, true);
         if let Some(asker) = self.reserve_reply(index) {
             self.begin_command(asker, resolved, request, body);
         }

@@ -20,7 +20,7 @@ use holdfast_proto::slot::Slot;
 use holdfast_proto::transaction::{self, Access, Claim, Pattern, Rank};
 use smallvec::SmallVec;
 use std::collections::BTreeMap;
-use std::hash::{DefaultHasher, Hash, Hasher};
+use std::hash::BuildHasher;
 
 /// If commands still follow borrowed keys after so many passes, all of them go home.
 const PASSES_MAX: usize = 8;
@@ -151,8 +151,9 @@ impl<'a> Step<'a> {
         parse_array(raw, &mut words).map_err(|_| respond::SYNTAX)?;
         let args: SmallVec<&[u8], 8> = split_caller(&words).1.into();
         let spec = command::resolve(args[0], args.get(1).copied()).map_err(|_| respond::SYNTAX)?;
-        let mut keys = SmallVec::new();
-        for (db, at, access) in transaction::named_keys(spec, *db, &args) {
+        let named = transaction::named_keys(spec, *db, &args);
+        let mut keys = SmallVec::with_capacity(named.len());
+        for (db, at, access) in named {
             let slot = locator.rules.slot_of(db, args[at]);
             let shard = locator.map.shard_of(slot).ok_or(respond::SLOT_NOT_SERVED)?;
             keys.push(Key { name: (db, args[at]), at, access, slot, shard });
@@ -322,7 +323,8 @@ impl Plan {
         }
         let words = if spread == Spread::Pairs { 2 } else { 1 };
         let piece = |(&part, positions): (&usize, &Vec<u32>)| {
-            let mut command = Vec::new();
+            let mut command =
+                Vec::with_capacity(step.raw.len() * positions.len() / step.keys.len() + 32);
             encode::array(&mut command, 1 + positions.len() * words);
             encode::bulk(&mut command, step.args[0]);
             let all = positions.iter().flat_map(|at| &step.args[*at as usize..][..words]);
@@ -331,6 +333,11 @@ impl Plan {
         };
         let pieces = groups.iter().map(piece).collect();
         Source { spread: Some(spread), pieces, positions: groups.into_values().collect() }
+    }
+
+    /// Whether the participants only lend keys.
+    pub(super) fn has_all_replies_at_home(&self) -> bool {
+        self.parts[1..].iter().all(|part| part.commands.is_empty())
     }
 
     /// The client's reply, from those of the parts. `None`: one of them is lost.
@@ -398,9 +405,7 @@ fn borrow<'a>(
 }
 
 fn hash(key: (u16, &[u8])) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    key.hash(&mut hasher);
-    hasher.finish()
+    foldhash::fast::FixedState::default().hash_one(key)
 }
 
 impl Part {

@@ -1,12 +1,13 @@
 //! A worker's transactions that share a key take turns, instead of meeting each other's locks.
 
-use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
+use foldhash::fast::FixedState;
+use std::collections::hash_map::Entry;
+use std::collections::{BTreeMap, HashMap};
 
 #[derive(Default)]
 pub(super) struct Queue {
     /// By the hash of a key: the last transaction that wants it.
-    last: BTreeMap<u64, u64>,
+    last: HashMap<u64, u64, FixedState>,
     places: BTreeMap<u64, Place>,
 }
 

@@ -1,6 +1,8 @@
 //! Settles a transaction that has stalled, whoever began it: the home is asked for its decision, and the participants are told.
 //!
-//! Nothing is tried twice here. A shard goes on reporting the transaction as long as it has anything of it.
+//! A worker's own transaction ends here too if its client could be answered at the commit.
+//!
+//! Only a move makes anything be tried twice. A shard goes on reporting the transaction as long as it has anything of it.
 
 use super::rounds::outcome_of;
 use crate::core::upstream::Owner;
@@ -24,9 +26,10 @@ pub(super) struct Recoveries {
 
 struct Recovery {
     id: Id,
-    /// Of the parts that are known to be locked, and then of those that have yet to finish.
+    /// Of the parts that are known to be locked.
     slots: BTreeSet<u32>,
-    is_committed: bool,
+    /// Once it is known to be committed: the parts that have yet to finish.
+    unfinished: Option<Vec<Changes>>,
 }
 
 fn settle(step: Step) -> Bytes {
@@ -54,12 +57,26 @@ impl WorkerCore {
             return;
         }
         let number = self.cross_shard.next_number();
-        self.cross_shard.recoveries.all.insert(number, Recovery { id, slots, is_committed: false });
+        self.cross_shard.recoveries.all.insert(number, Recovery { id, slots, unfinished: None });
         self.send_settle(
             Owner::Recovery { number, slot: id.home },
             id.home,
             settle(Step::Resolve(id)),
         );
+    }
+
+    /// Has the participants of a committed transaction do their parts, whose replies nobody waits for.
+    pub(super) fn finish_parts(&mut self, id: Id, parts: Vec<Changes>) {
+        let number = self.cross_shard.next_number();
+        let recovery = Recovery { id, slots: BTreeSet::new(), unfinished: Some(parts.clone()) };
+        self.cross_shard.recoveries.names.insert(id.name());
+        self.cross_shard.recoveries.all.insert(number, recovery);
+        parts.into_iter().for_each(|part| self.finish_part(number, id, part));
+    }
+
+    fn finish_part(&mut self, number: u64, id: Id, part: Changes) {
+        let slot = part.slot;
+        self.send_settle(Owner::Recovery { number, slot }, slot, finish(id, part, true));
     }
 
     /// Ends a part of a transaction that will never commit.
@@ -78,33 +95,28 @@ impl WorkerCore {
     pub(crate) fn recovery_answered(&mut self, number: u64, slot: u32, payload: &[u8]) {
         let Some(recovery) = self.cross_shard.recoveries.all.get_mut(&number) else { return };
         let id = recovery.id;
-        match (recovery.is_committed, outcome_of(payload)) {
-            (false, Some(Outcome::Committed(committed))) => {
-                recovery.is_committed = true;
-                recovery.slots = committed.parts.iter().map(|part| part.slot).collect();
-                for part in committed.parts {
-                    let slot = part.slot;
-                    self.send_settle(
-                        Owner::Recovery { number, slot },
-                        slot,
-                        finish(id, part, true),
-                    );
-                }
-                return;
+        match (&mut recovery.unfinished, outcome_of(payload)) {
+            (None, Some(Outcome::Committed(committed))) => {
+                self.cross_shard.recoveries.all.remove(&number);
+                return self.finish_parts(id, committed.parts);
             }
-            (false, Some(_)) => {
+            (None, Some(_)) => {
                 std::mem::take(&mut recovery.slots)
                     .into_iter()
                     .for_each(|slot| self.release(id, slot));
             }
-            (true, Some(_)) => {
-                recovery.slots.remove(&slot);
-                if !recovery.slots.is_empty() {
+            (Some(parts), Some(_)) => {
+                parts.retain(|part| part.slot != slot);
+                if !parts.is_empty() {
                     return;
                 }
                 self.cross_shard.finished.entry(id.home).or_default().push(id);
             }
-            (true, None) if respond::is_poisoned(payload) => {
+            (Some(parts), None) if respond::is_outdated(payload) => {
+                let part = parts.iter().find(|part| part.slot == slot).cloned();
+                return part.into_iter().for_each(|part| self.finish_part(number, id, part));
+            }
+            (Some(_), None) if respond::is_poisoned(payload) => {
                 tracing::error!(
                     slot,
                     "dropping a part of a committed transaction that ends primaries"

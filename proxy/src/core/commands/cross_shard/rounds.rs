@@ -489,6 +489,12 @@ impl WorkerCore {
         let count = transaction.plan.parts.len();
         let mut replies = vec![Bytes::new(); count];
         replies[0] = reply;
+        // Whoever could tell that the participants have not finished waits for their locks.
+        if count > 1 && transaction.plan.has_all_replies_at_home() {
+            let id = transaction.id;
+            self.finish_parts(id, changes);
+            return self.answer_transaction(number, &replies);
+        }
         self.enter(
             number,
             Phase::Finishing { replies, changes, unanswered: count - 1, is_open: false },
@@ -531,13 +537,18 @@ impl WorkerCore {
         let Phase::Finishing { replies, unanswered: 0, is_open, .. } = &transaction.phase else {
             return;
         };
-        // A part that has not finished keeps its keys locked, so none of it is missed.
-        let reply = transaction.plan.reply(&transaction.work, replies);
-        // An error in the place of an array is about the whole.
-        let error = replies.iter().find(|reply| reply.starts_with(b"-")).cloned();
         if replies.len() > 1 && !is_open {
             self.cross_shard.finished.entry(transaction.id.home).or_default().push(transaction.id);
         }
+        self.answer_transaction(number, &replies.clone());
+    }
+
+    /// It is committed. A part that has not finished keeps its keys locked, so none of it is missed.
+    fn answer_transaction(&mut self, number: u64, replies: &[Bytes]) {
+        let transaction = &self.cross_shard.transactions[&number];
+        let reply = transaction.plan.reply(&transaction.work, replies);
+        // An error in the place of an array is about the whole.
+        let error = replies.iter().find(|reply| reply.starts_with(b"-")).cloned();
         let written = transaction.plan.parts.iter().map(|part| part.shard);
         if let Some(client) =
             self.clients.of_generation(transaction.asker.client, transaction.asker.generation)

@@ -238,6 +238,17 @@ impl WorkerCore {
         let Some(mut wait) = is_over.then(|| waits.remove(&client)).flatten() else { return };
         let error = wait.answers.iter().flatten().find(|it| it.starts_with(b"-")).cloned();
         match (wait.phase, error) {
+            // A rule has taken a stream elsewhere.
+            (Phase::Reading, Some(error))
+                if wait
+                    .answers
+                    .iter()
+                    .flatten()
+                    .all(|it| is_null(it) || respond::is_outdated(it))
+                    && respond::is_outdated(&error) =>
+            {
+                self.ask_each_key(wait, Phase::Reading);
+            }
             (Phase::Reading, _) => self.end_wait(&wait, &wait.entries()),
             (_, Some(error)) if error.starts_with(b"-OUTCOMEUNKNOWN") => {
                 self.end_wait(&wait, &respond::error_bytes(respond::SHARD_DOWN));

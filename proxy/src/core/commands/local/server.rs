@@ -7,7 +7,7 @@ use crate::core::index::ClientIndex;
 use crate::core::{WorkerCore, respond};
 use bytes::BytesMut;
 use holdfast_proto::command::{MALLOC_STATS, MEMORY_DOCTOR};
-use holdfast_proto::internal::CROSS_SLOT_COMMANDS;
+
 use holdfast_proto::parameters::DebugCommand;
 use holdfast_proto::resp::{RawRequest, encode};
 use holdfast_proto::text;
@@ -112,14 +112,6 @@ pub(super) fn debug(
     request: &RawRequest,
     out: &mut BytesMut,
 ) {
-    // Without a client it is another worker that asks.
-    let is_internal = core
-        .clients
-        .get(index)
-        .map_or(index == ClientIndex::NOBODY, |client| client.account.is_internal());
-    if is_internal && is_word(request.arg(1), CROSS_SLOT_COMMANDS[1]) {
-        return core.census.report(core.now_us, out);
-    }
     if !may_debug(core, index) {
         return encode::error(out, respond::DEBUG_NOT_ALLOWED);
     }

@@ -7,6 +7,7 @@ use crate::core::index::ClientIndex;
 use crate::core::upstream::Asker;
 use bytes::BytesMut;
 use holdfast_proto::resp::{Args, RawRequest, ReplyScanner, encode, head_len};
+use std::borrow::Cow;
 
 /// The more keys a read has, the likelier one of them changes between its rounds.
 const KEYS_MAX: usize = 1024;
@@ -71,19 +72,20 @@ impl WorkerCore {
 }
 
 /// Each member's part of the reply to all. An error is for each.
-pub(super) fn shares(members: &[Member], reply: &[u8]) -> Vec<Vec<u8>> {
+pub(super) fn shares<'a>(members: &[Member], reply: &'a [u8]) -> Vec<Cow<'a, [u8]>> {
     let values = head_len(reply).filter(|_| members.len() > 1 && reply.starts_with(b"*"));
     let Some(mut rest) = values.map(|at| &reply[at..]) else {
-        return vec![reply.to_vec(); members.len()];
+        return vec![reply.into(); members.len()];
     };
     let share = |(_, request): &Member| {
-        let (mut share, mut len) = (Vec::new(), 0);
+        let mut len = 0;
         for _ in 1..request.len() {
             len += ReplyScanner::default().scan(&rest[len..]).ok().flatten().unwrap_or(0);
         }
+        let mut share = Vec::with_capacity(len + 8);
         encode::array(&mut share, request.len() - 1);
         share.extend_from_slice(rest.split_off(..len).unwrap_or_default());
-        share
+        share.into()
     };
     members.iter().map(share).collect()
 }

@@ -6,6 +6,7 @@
 mod attempt;
 mod group;
 
+pub(crate) use attempt::Marks;
 pub(crate) use group::Group;
 
 use super::Resolved;
@@ -95,6 +96,7 @@ impl WorkerCore {
         if let Some(shard) = stuck {
             return self.park_for_shard(index, shard, request);
         }
+        self.take_census(index, resolved.spec, &request, true);
         self.stats.commands += 1;
         let Some(client) = self.clients.get_mut(index) else { return };
         let asker =
@@ -123,10 +125,13 @@ impl WorkerCore {
     fn begin_snapshot(&mut self, members: Vec<Member>, resolved: Resolved, request: RawRequest) {
         let asker = members[0].0;
         let Some(client) = self.clients.get(asker.client) else { return };
-        let Some(attempt) = Attempt::new(&self.locator(), client.db, resolved, &request) else {
+        let Some(mut attempt) = Attempt::new(&self.locator(), client.db, resolved, &request) else {
             let error = respond::error_bytes(respond::SLOT_NOT_SERVED);
             return self.answer_members(&members, resolved, self.now_us, &error);
         };
+        if self.topology.has_transactions() {
+            attempt.date(&self.snapshot_marks);
+        }
         let index = self.snapshot_reads.insert(SnapshotRead {
             asker,
             members,
@@ -180,7 +185,11 @@ impl WorkerCore {
         let is_crowded = self.snapshot_bytes - read.bytes > self.clients.budget.bytes_max;
         let refused =
             is_crowded && payload.len() > SHORT_BYTES && read.attempt.step != Step::Evaluate;
-        let next = read.attempt.answered(part, if refused { NO_ROOM } else { payload });
+        let next = read.attempt.answered(
+            part,
+            if refused { NO_ROOM } else { payload },
+            &mut self.snapshot_marks,
+        );
         let grown = read.attempt.bytes().saturating_sub(read.bytes);
         (read.bytes, self.snapshot_bytes) = (read.bytes + grown, self.snapshot_bytes + grown);
         let Some(next) = next else { return };
