@@ -299,7 +299,9 @@ fn getex(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
 }
 
 fn mset(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
-    for pair in pairs(args, "mset")? {
+    let (db, pairs) = (ctx.keys.db(), pairs(args, "mset")?);
+    ctx.keys.space().prefetch_keys(db, pairs.clone().map(|pair| pair[0]));
+    for pair in pairs {
         ctx.keys.insert_string(pair[0], pair[1], NewExpiry::Never);
         ctx.keys.notify(EventClasses::STRING, "set", pair[0]);
     }

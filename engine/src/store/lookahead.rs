@@ -7,17 +7,21 @@
 //! changes state, and a wrong guess costs a cache line.
 
 use crate::engine::Engine;
-use crate::store::hash;
+use crate::store::{Keyspace, hash};
 use holdfast_proto::command::{self, Group, flag};
 use holdfast_proto::frame::{RECORD_HEADER_LEN, RecordHeader, RecordOp};
 use holdfast_proto::ids::WorkerId;
 use holdfast_proto::slot::Slot;
+use smallvec::SmallVec;
 
 /// Records between the first look at one and its turn, a power of two. Four steps lie in between, and each reads
 /// only what the one before has fetched.
 const DISTANCE: usize = 16;
 /// Steps are this many records apart.
 const STRIDE: usize = DISTANCE / 4;
+
+/// Of one command.
+const KEYS_MAX: usize = 256;
 
 /// Of a cheap command, and of the value that it is about.
 const CHEAP_BYTES_MAX: usize = 4096;
@@ -127,6 +131,21 @@ impl<'a> Iterator for Records<'a> {
         self.0 = &self.0[end..];
         let command = header.op == RecordOp::Command && header.worker != WorkerId::SHARD;
         Some(command.then_some(Coming { db: header.db, slot: header.slot, request }))
+    }
+}
+
+impl Keyspace {
+    /// Fetches the first keys of one command. Those of a longer one would have left the cache by their turn.
+    pub(crate) fn prefetch_keys<'a>(&self, db: u16, keys: impl Iterator<Item = &'a [u8]>) {
+        let place = |key| (Slot::of_key(key), hash::hash(self.seed(), key));
+        let places: SmallVec<(Slot, u64), 32> = keys.take(KEYS_MAX).map(place).collect();
+        for &(slot, hash) in &places {
+            self.prefetch_version(db, hash);
+            self.prefetch_pointer(db, slot);
+        }
+        places.iter().for_each(|&(slot, _)| self.prefetch_slot(db, slot));
+        places.iter().for_each(|&(slot, hash)| self.prefetch_bucket(db, slot, hash));
+        places.iter().for_each(|&(slot, hash)| self.prefetch_entry(db, slot, hash));
     }
 }
 
