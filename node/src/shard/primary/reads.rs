@@ -469,7 +469,7 @@ impl Executor {
         history: &mut History,
     ) -> Served {
         self.shared.marker.step();
-        let loans_before = *history.loans_before.get_or_insert(self.engine.loans_so_far());
+        let loans_before = *history.loans_before.get_or_insert_with(|| self.engine.loans_so_far());
         if self.engine.lacks_acknowledged_write(read, body, loans_before) {
             return Served::Later(Condition::Unlocked);
         }

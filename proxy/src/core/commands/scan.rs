@@ -65,7 +65,7 @@ fn slot_of(inner: u64) -> Slot {
 
 /// Whether a SCAN goes on with a walk by slot, which it must also when only one shard is left.
 pub(super) fn is_by_slot(request: &RawRequest) -> bool {
-    number(request.arg(1)).is_some_and(|cursor| (cursor >> PASS_SHIFT) % 128 > 0)
+    number(request.arg(1)).is_some_and(|cursor| !(cursor >> PASS_SHIFT).is_multiple_of(128))
 }
 
 impl WorkerCore {
