@@ -26,12 +26,12 @@ const LOOKS_PER_WEIGHING: u64 = 20;
 /// Changes the rules whenever the traffic or the data call for that.
 pub(crate) async fn run(sentinel: Arc<Sentinel>) {
     let mut pace = Pace::default();
-    for look in 0u64.. {
+    for look in (0..LOOKS_PER_WEIGHING).cycle() {
         tokio::time::sleep(LOOK_EVERY).await;
         let Some(now_ms) = leader_time_ms(&sentinel).filter(|ms| pace.allows(*ms)) else {
             continue;
         };
-        match review(&sentinel, now_ms, look.is_multiple_of(LOOKS_PER_WEIGHING)).await {
+        match review(&sentinel, now_ms, look == 0).await {
             Ok(true) => pace.note(now_ms),
             Ok(false) => {}
             Err(reason) => tracing::debug!(reason, "the co-location rules stay as they are"),

@@ -22,8 +22,8 @@ pub fn join(rules: &Placement, habit: &v1::Meeting) -> Option<(Placement, Slot)>
     let slots: Vec<Slot> = habit.prefixes.iter().filter_map(slot_of).collect();
     let is_fixed =
         |slot: &Slot| rules.rules().iter().any(|it| it.slot == *slot && !it.is_automatic);
-    let slot = slots.iter().copied().find(is_fixed).or(slots.first().copied());
-    let slot = slot.unwrap_or(Slot::of_key(habit.prefixes.first()?.as_bytes()));
+    let slot = slots.iter().copied().find(is_fixed).or_else(|| slots.first().copied());
+    let slot = slot.or_else(|| Some(Slot::of_key(habit.prefixes.first()?.as_bytes())))?;
     if slots.iter().any(|other| *other != slot && is_fixed(other)) {
         return None;
     }
@@ -64,9 +64,8 @@ pub struct Bounds {
 impl Bounds {
     /// By a shard's share of `maxmemory`, where 0 means no limit.
     pub fn of(maxmemory: u64, shards: usize) -> Self {
-        let share = Some(maxmemory / shards.max(1) as u64)
-            .filter(|_| maxmemory > 0)
-            .unwrap_or(UNLIMITED_SHARE_BYTES);
+        let share =
+            if maxmemory > 0 { maxmemory / shards.max(1) as u64 } else { UNLIMITED_SHARE_BYTES };
         Self { joined: JOINED_BYTES_MAX.min(share / 8), kept: share / 2 }
     }
 }
