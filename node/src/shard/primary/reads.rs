@@ -555,7 +555,7 @@ impl Executor {
             ReadOutcome::Done | ReadOutcome::Dirty | ReadOutcome::Premature,
         ) = (begun, outcome)
         {
-            self.statistics.slots.command(read.slot, body.len(), || clock::since(begun));
+            self.statistics.slots.command(read.slot, body, || clock::since(begun));
             self.statistics.slots.reply(read.slot, out.len() - replied);
         }
         match outcome {

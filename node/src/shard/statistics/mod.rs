@@ -66,7 +66,7 @@ impl Statistics {
         } else {
             clock::instant()
         };
-        self.slots.command(header.slot, body.len(), || now - begun);
+        self.slots.command(header.slot, body, || now - begun);
         self.slots.reply(header.slot, outcomes.buf.len() - before.replied_bytes);
         now
     }

@@ -1,5 +1,6 @@
 //! What the commands of each slot have cost this replica, for `CLUSTER SLOT-STATS` and for a rebalance by load.
 
+use holdfast_proto::migration::unstamp;
 use holdfast_proto::slot::{SLOT_COUNT, Slot};
 use std::time::{Duration, Instant};
 
@@ -55,12 +56,12 @@ impl SlotUsage {
     pub(in crate::shard) fn command(
         &mut self,
         slot: Slot,
-        bytes: usize,
+        body: &[u8],
         busy: impl FnOnce() -> Duration,
     ) {
         if let Some(usage) = self.by_slot.get_mut(slot.index()) {
             usage.busy += busy();
-            usage.bytes_in += bytes as u64;
+            usage.bytes_in += unstamp(body).0.len() as u64;
         }
     }
 
