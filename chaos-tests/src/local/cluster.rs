@@ -297,6 +297,8 @@ impl<'a> Configs<'a> {
         } else {
             json!({})
         };
+        // Automatic rules would put the keys of the workloads over shards into one slot.
+        settings["rebalance-rate"] = json!("0");
         if let Some(megabytes) = self.shape.memory_mb {
             settings["maxmemory"] = json!(format!("{}mb", megabytes / 4));
         }
