@@ -11,6 +11,8 @@ import test_frameworks
 
 
 class Growing:
+    needs_rules = True
+
     def setUp(self):
         self.enterContext(unittest.mock.patch.object(cluster, "SHARDS", 1))
         self.enterContext(cluster.another())
@@ -31,7 +33,15 @@ class Growing:
                 after += bool(growth and growth.done())
             growth.result()
         self.assertEqual([bool(shard["slots"]) for shard in cluster.operator("status")["shards"]], [True] * 4)
-        self.assertEqual({rule["automatic"] for rule in cluster.operator("colocation", "show")}, {True})
+        # Workers that were slow to start have shown only after the split which keys belong together.
+        deadline = time.monotonic() + 30
+        while not (rules := cluster.operator("colocation", "show")) and self.needs_rules:
+            self.assertLess(time.monotonic(), deadline, cluster.operator("status")["cross_shard"])
+            for _ in range(10):
+                enqueue(count)
+                count += 1
+                time.sleep(0.01)
+        self.assertTrue(all(rule["automatic"] for rule in rules))
         return count
 
 
@@ -44,7 +54,8 @@ class Celery(Growing, test_frameworks.Celery):
 
 
 class Sidekiq(Growing, test_frameworks.Sidekiq):
-    pass
+    # Here only its heartbeats need several shards, and they are rare.
+    needs_rules = False
 
 
 class BullMq(Growing, unittest.TestCase):
