@@ -148,6 +148,17 @@ impl<'a> Group<'a> {
         status.filter(|status| live && status.membership.is_some())
     }
 
+    /// A replica was last heard before another one came back: the same loss of power may have hit both.
+    fn has_stale_status(&self) -> bool {
+        let node = |replica: &v1::ReplicaInfo| self.view.nodes.get(&replica.node());
+        let present = || {
+            let replicas = self.shard.replicas.iter();
+            replicas.filter(|replica| self.status(replica.raft_id()).is_some()).filter_map(node)
+        };
+        let last_start = present().map(|node| node.incarnation_since).max();
+        present().any(|node| Some(node.last_reply) < last_start)
+    }
+
     /// No replica is being replaced.
     fn is_whole(&self) -> bool {
         let roles = [v1::ReplicaRole::Voter, v1::ReplicaRole::Reserve];
@@ -328,7 +339,7 @@ impl<'a> Group<'a> {
         let elect = self.may_elect(members, patient, closed);
         let awaited = |id| self.exists(id) && self.status(id).is_none();
         let complete = !stages.iter().flat_map(all_voters).any(awaited);
-        if elect || !(complete || patient) {
+        if elect || !(complete || patient) || self.has_stale_status() {
             return None;
         }
         let is_enough = |ids: &[u64]| {
@@ -576,6 +587,17 @@ mod tests {
         view.nodes.get_mut(&NodeId(3)).unwrap().last_reply -= HEARD_WITHIN;
         assert_eq!(recoveries.plan(ms(0), &view), []);
         assert_eq!(recoveries.plan(PATIENCE, &view), [recover(&[11, 12], 48)]);
+    }
+
+    #[test]
+    fn a_node_is_heard_again_after_another_one_came_back_without_power() {
+        let mut view = cut(45, 48);
+        let first = view.nodes.get_mut(&NodeId(1)).unwrap();
+        let back = first.last_reply + ms(100);
+        (first.incarnation_since, first.last_reply) = (back, back);
+        assert_eq!(Recoveries::default().plan(back, &view), []);
+        view.nodes.values_mut().for_each(|node| node.last_reply = back);
+        assert_eq!(Recoveries::default().plan(back, &view), [recover(&[11, 12, 13], 48)]);
     }
 
     #[test]

@@ -33,7 +33,7 @@ const SILENT_AFTER: Duration = Duration::from_secs(3);
 /// Proxies dial four times a second, and hear of a new node sooner than this.
 const LINKED_WITHIN: Duration = Duration::from_secs(3);
 
-/// What was heard of a copy must be so new to decide about its log: no machine loses power and is back in less.
+/// What was heard of a copy must be so new to decide about its log.
 pub const HEARD_WITHIN: Duration = Duration::from_millis(500);
 
 /// A node as last heard of.
@@ -44,6 +44,8 @@ pub struct NodeView {
     /// When it first answered; of one that was never heard, since when it is known.
     pub heard_since: Duration,
     pub incarnation: u64,
+    /// When its present process first answered.
+    pub incarnation_since: Duration,
     pub impaired: bool,
     pub fsync_latency: Duration,
     /// Of the last sync that no write has waited for.
@@ -146,6 +148,7 @@ impl NodeView {
             last_reply: now,
             heard_since: now,
             incarnation: 0,
+            incarnation_since: now,
             impaired: false,
             fsync_latency: Duration::ZERO,
             background_sync: Duration::ZERO,
@@ -276,6 +279,9 @@ impl ClusterView {
             last_reply: now,
             heard_since: heard.map_or(now, |it| it.heard_since),
             incarnation: reply.incarnation,
+            incarnation_since: heard
+                .filter(|_| restarted.is_none())
+                .map_or(now, |it| it.incarnation_since),
             impaired: reply.impaired,
             fsync_latency: Duration::from_micros(reply.fsync_latency_us),
             background_sync: Duration::from_micros(reply.background_sync_us),
