@@ -202,7 +202,19 @@ fn the_first_leader_of_a_recovery_may_have_only_a_checkpoint() {
 /// Seeds that once failed.
 #[test]
 fn power_may_fail_while_voters_change() {
-    for seed in [17, 66, 222, 354, 594, 3510, 4031, 46_100_902, 48_000_024, 1_799_097_001_371] {
+    for seed in [
+        17,
+        66,
+        222,
+        354,
+        594,
+        3510,
+        4031,
+        46_100_902,
+        48_000_024,
+        1_799_097_001_371,
+        179_949_968_907_116,
+    ] {
         assert_eq!(run_caught(&PlanKind::Regroup.plan(seed), false).violation, None, "seed {seed}");
     }
 }
@@ -210,7 +222,7 @@ fn power_may_fail_while_voters_change() {
 /// Seeds that once failed.
 #[test]
 fn deadly_records_and_damage_may_meet_other_faults() {
-    for seed in [109, 240, 327, 454, 522, 807, 48_002_482] {
+    for seed in [109, 240, 327, 454, 522, 807, 48_002_482, 179_949_968_907_454] {
         assert_eq!(run_caught(&PlanKind::Medley.plan(seed), false).violation, None, "seed {seed}");
     }
 }

@@ -50,7 +50,8 @@ pub(crate) fn remains(
         None => disk.visit_damaged_log(shard, raft_id..=raft_id, &mut look)?,
     }
     let mut alone = None;
-    if found.is_some() || !has_log {
+    let ends_before_checkpoint = present.is_some_and(|it| it.last.0 < it.checkpoint.index);
+    if found.is_some() || !has_log || ends_before_checkpoint {
         let (log_ms, log_end) =
             found.as_ref().map_or((0, 0), |(at, part)| (at.time_ms, part.last.0.0));
         alone = match checkpoint_alone(disk, shard, raft_id, LogIndex(log_end + 1)) {
