@@ -247,7 +247,7 @@ mod tests {
         let misconf = "MISCONF Errors writing to the AOF file: No space left on device";
         let reason = |incident| excuse(&incident, std::slice::from_ref(&full));
         assert!(reason(refused(150, misconf)).is_some());
-        assert!(reason(refused(150, "CLUSTERDOWN The shard has no primary")).is_none());
+        assert!(reason(refused(150, "CLUSTERDOWN A shard is unavailable")).is_none());
         assert!(reason(refused(90, misconf)).is_none());
         assert!(reason(refused(9_000_000_000, misconf)).is_none());
     }

@@ -40,12 +40,12 @@ pub const TOO_MANY_CLIENTS: &[u8] = b"-ERR max number of clients reached\r\n";
 /// The hold deadline passed; the command surely was not executed (or only reads). Client libraries
 /// that retry by themselves (go-redis, redis-rs, ioredis) may do so after this one.
 pub(crate) const SHARD_DOWN: &str =
-    "CLUSTERDOWN The shard has no primary; the command was not executed";
+    "CLUSTERDOWN A shard that the command waited for is unavailable; it was not executed";
 /// The hold deadline passed after the command had been sent. The first word is none that a client
 /// library knows: the same libraries retry after LOADING, READONLY, MASTERDOWN, CLUSTERDOWN, TRYAGAIN
 /// and NOREPLICAS, which would execute a write twice.
 pub(crate) const OUTCOME_UNKNOWN: &str =
-    "OUTCOMEUNKNOWN The shard has no primary; the command may or may not have been executed";
+    "OUTCOMEUNKNOWN A shard that the command waited for is unavailable; it may or may not have been executed";
 
 /// A read that is not tried once more. No library does it by itself after this word.
 pub(crate) const ENDS_PRIMARIES: &str =
