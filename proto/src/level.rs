@@ -1,6 +1,7 @@
 //! The oldest format versions (`engine/src/level.rs`) that this build reads, and the checks of a version.
 //!
-//! Whatever depends on a version asks here: [`can_read`], [`needs_bridge`], or a method of a command, node or topology.
+//! Whatever depends on a version asks here: [`can_read`], [`needs_bridge`], [`has_transactions`], or a method of a
+//! command or node.
 
 /// Of checkpoints, backups and metadata: the version of the release ea595525. No release has written a lower one.
 pub const LEVEL_MIN: u16 = 33;
@@ -46,10 +47,15 @@ pub fn needs_bridge(level: impl Into<u64>) -> bool {
     (LEVEL_MIN.into()..EXECUTE_FIRST.into()).contains(&level.into())
 }
 
+/// Whether a cluster or a log entry of this version has transactions over shards.
+pub fn has_transactions(level: impl Into<u64>) -> bool {
+    level.into() >= TRANSACTIONS.into()
+}
+
 impl crate::v1::Topology {
     /// False during a rolling upgrade from a build that has no transactions over shards.
     pub fn has_transactions(&self) -> bool {
-        self.level >= TRANSACTIONS.into()
+        has_transactions(self.level)
     }
 
     /// Refuses a cluster of a version below [`LEVEL_MIN`].

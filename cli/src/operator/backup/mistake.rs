@@ -78,7 +78,7 @@ impl Mistake {
             shard,
             worker: record.header.worker,
             commands,
-            may_be_scattered: level < level::TRANSACTIONS,
+            may_be_scattered: !level::has_transactions(level),
             finishes: finish.map(|(id, _)| id),
             parts: [(shard, (0, (index, record.number)))].into(),
             ends: BTreeMap::new(),
