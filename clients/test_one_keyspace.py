@@ -269,6 +269,18 @@ class Concurrently(unittest.TestCase):
             self.assertEqual(len({c("FCALL", "raced", 1, key) for key in KEYS}), 1)
             c("FUNCTION", "DELETE", "raced")
 
+    def test_the_slow_log_has_transactions_and_writes_over_shards(self):
+        with self.server.connect() as c:
+            c("CONFIG", "SET", "slowlog-log-slower-than", 0)
+            c("SLOWLOG", "RESET")
+            c("MULTI"), c("SET", ONE, 1), c("INCR", ONE), c("EXEC")
+            c("RENAME", ONE, TWO)
+            logged = [entry[3] for entry in c("SLOWLOG", "GET", 100)]
+            c("CONFIG", "SET", "slowlog-log-slower-than", 10000)
+            c("DEL", TWO)
+        self.assertIn(["EXEC", "SET", "INCR"], logged)
+        self.assertIn(["RENAME", ONE, TWO], logged)
+
     def test_large_values_travel_only_when_they_must(self):
         megabyte = "x" * 2**20
         with self.server.connect() as c:

@@ -1,7 +1,7 @@
 //! What a record of the log says to people, and whether it is what they look for.
 
 use holdfast_engine::replay::Record;
-use holdfast_proto::frame::RecordOp;
+use holdfast_proto::frame::{RecordOp, exec_commands};
 use holdfast_proto::ids::WorkerId;
 use holdfast_proto::resp::parse_array;
 use holdfast_proto::{acl, command, glob};
@@ -27,7 +27,7 @@ pub struct Command {
 impl Command {
     /// The commands of a record: the writes of a transaction or script, and none of the shard's own.
     pub fn of(record: &Record<'_>) -> Vec<Self> {
-        let one = |(database, body)| Self::parse(database, body).map(|(one, _)| one);
+        let one = |(database, body)| Self::parse(database, body);
         let database = record.header.db;
         match record.header.op {
             RecordOp::Effects => {
@@ -35,32 +35,22 @@ impl Command {
             }
             _ if record.header.worker == WorkerId::SHARD => Vec::new(),
             RecordOp::Command => one((database, record.body)).into_iter().collect(),
-            RecordOp::Exec => Self::of_transaction(database, record.body).unwrap_or_default(),
+            RecordOp::Exec => exec_commands(record.body)
+                .into_iter()
+                .flatten()
+                .filter_map(|body| one((database, body)))
+                .collect(),
             _ => Vec::new(),
         }
     }
 
-    fn parse(database: u16, body: &[u8]) -> Option<(Self, usize)> {
+    fn parse(database: u16, body: &[u8]) -> Option<Self> {
         let mut args: SmallVec<&[u8], 8> = SmallVec::new();
-        let len = parse_array(body, &mut args).ok()?;
+        parse_array(body, &mut args).ok()?;
         let (caller, args) = acl::split_caller(&args);
         let user = caller.map(|caller| String::from_utf8_lossy(caller.name).into_owned());
         let args: Vec<_> = args.iter().map(|arg| arg.to_vec()).collect();
-        (!args.is_empty()).then_some((Self { user, database, args }, len))
-    }
-
-    /// Behind the watched keys, as [`RecordOp::Exec`] has them.
-    fn of_transaction(database: u16, body: &[u8]) -> Option<Vec<Self>> {
-        let (watched, rest) = body.split_first_chunk::<2>()?;
-        let rest = rest.get(usize::from(u16::from_le_bytes(*watched)) * 12..)?;
-        let (count, mut rest) = rest.split_first_chunk::<4>()?;
-        let mut commands = Vec::new();
-        for _ in 0..u32::from_le_bytes(*count) {
-            let (command, len) = Self::parse(database, rest)?;
-            commands.push(command);
-            rest = &rest[len..];
-        }
-        Some(commands)
+        (!args.is_empty()).then_some(Self { user, database, args })
     }
 
     /// In lower case.

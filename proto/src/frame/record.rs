@@ -385,6 +385,16 @@ impl SetAside {
     }
 }
 
+/// The commands in the body of a [`RecordOp::Exec`], each a RESP array. `None`: it is malformed.
+pub fn exec_commands(body: &[u8]) -> Option<Vec<&[u8]>> {
+    let (watched, rest) = body.split_first_chunk::<2>()?;
+    let rest = rest.get(usize::from(u16::from_le_bytes(*watched)) * 12..)?;
+    let (count, mut rest) = rest.split_first_chunk::<4>()?;
+    let mut args = smallvec::SmallVec::new();
+    let next = |_| rest.split_off(..crate::resp::parse_array(rest, &mut args).ok()?);
+    (0..u32::from_le_bytes(*count)).map(next).collect()
+}
+
 /// One watched key: which counters of the shard's fixed table of versions, and what they were.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Watch {

@@ -44,8 +44,7 @@ pub(crate) const SHARD_DOWN: &str =
 /// The hold deadline passed after the command had been sent. The first word is none that a client
 /// library knows: the same libraries retry after LOADING, READONLY, MASTERDOWN, CLUSTERDOWN, TRYAGAIN
 /// and NOREPLICAS, which would execute a write twice.
-pub(crate) const OUTCOME_UNKNOWN: &str =
-    "OUTCOMEUNKNOWN A shard that the command waited for is unavailable; it may or may not have been executed";
+pub(crate) const OUTCOME_UNKNOWN: &str = "OUTCOMEUNKNOWN A shard that the command waited for is unavailable; it may or may not have been executed";
 
 /// A read that is not tried once more. No library does it by itself after this word.
 pub(crate) const ENDS_PRIMARIES: &str =

@@ -59,10 +59,16 @@ impl Statistics {
         before: BeforeRecord,
         begun: Instant,
     ) -> Instant {
-        let now = if header.op == RecordOp::Command {
+        let now = if matches!(header.op, RecordOp::Command | RecordOp::Exec | RecordOp::Commit) {
             let answer = outcomes.completions.get(before.answers);
             let request = (header.worker, header.tag);
-            self.slowlog.observe_write(begun, body, request, answer, before.is_repeated)
+            self.slowlog.observe_write(
+                begun,
+                (header.op, body),
+                request,
+                answer,
+                before.is_repeated,
+            )
         } else {
             clock::instant()
         };

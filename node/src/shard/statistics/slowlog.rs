@@ -3,14 +3,16 @@
 //! A node knows no clients. The worker that had sent the command is told that it is in the log, and answers with
 //! its client's address and name.
 
+use crate::shard::resp::args_of;
 use holdfast_engine::Completion;
 use holdfast_platform::sync::lock;
-use holdfast_proto::frame::AnswerStatus;
 use holdfast_proto::frame::push::SlowClient;
+use holdfast_proto::frame::{AnswerStatus, RecordOp, exec_commands};
 use holdfast_proto::ids::WorkerId;
 use holdfast_proto::parameters::ClusterSettings;
 use holdfast_proto::resp::encode;
 use holdfast_proto::text;
+use holdfast_proto::transaction::{self, Commit};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -144,10 +146,19 @@ impl Slowlog {
         command: &[u8],
         request: (WorkerId, u64),
     ) -> Instant {
+        self.observe_with(begun, request, || shown_args(command))
+    }
+
+    fn observe_with(
+        &mut self,
+        begun: Instant,
+        request: (WorkerId, u64),
+        shown: impl FnOnce() -> Vec<Vec<u8>>,
+    ) -> Instant {
         let now = holdfast_platform::clock::instant();
         let duration = now - begun;
         if self.slower_than.is_some_and(|limit| duration >= limit) {
-            self.push(now, duration, shown_args(command), request);
+            self.push(now, duration, shown(), request);
         }
         now
     }
@@ -156,7 +167,7 @@ impl Slowlog {
     pub(crate) fn observe_write(
         &mut self,
         begun: Instant,
-        command: &[u8],
+        (op, body): (RecordOp, &[u8]),
         request: (WorkerId, u64),
         answer: Option<&Completion>,
         is_repeated: bool,
@@ -164,7 +175,7 @@ impl Slowlog {
         match answer {
             Some(answer) if answer.status == AnswerStatus::Blocked => {
                 if self.takes_all() && self.blocked.len() < BLOCKED_MAX {
-                    self.blocked.insert(request, shown_args(command));
+                    self.blocked.insert(request, shown_record(op, body));
                 }
                 holdfast_platform::clock::instant()
             }
@@ -172,7 +183,7 @@ impl Slowlog {
             Some(answer) if answer.status == AnswerStatus::Busy || is_repeated => {
                 holdfast_platform::clock::instant()
             }
-            _ => self.observe(begun, command, request),
+            _ => self.observe_with(begun, request, || shown_record(op, body)),
         }
     }
 
@@ -257,8 +268,32 @@ impl Slowlog {
     }
 }
 
+/// A transaction is one entry: its only command, or `EXEC` and the names of its commands. Of one over shards, the home
+/// logs its part.
+fn shown_record(op: RecordOp, body: &[u8]) -> Vec<Vec<u8>> {
+    let commit: Commit;
+    let body = match op {
+        RecordOp::Exec => body,
+        RecordOp::Commit => {
+            commit = transaction::decode(body).unwrap_or_default();
+            &commit.commands
+        }
+        _ => return shown_args(body),
+    };
+    match &exec_commands(body).unwrap_or_default()[..] {
+        [only] => shown_args(only),
+        commands => {
+            let names = commands.iter().filter_map(|command| args_of(command).first().copied());
+            shortened(&Vec::from_iter([&b"EXEC"[..]].into_iter().chain(names)))
+        }
+    }
+}
+
 fn shown_args(command: &[u8]) -> Vec<Vec<u8>> {
-    let args = crate::shard::resp::args_of(command);
+    shortened(&args_of(command))
+}
+
+fn shortened(args: &[&[u8]]) -> Vec<Vec<u8>> {
     let count = args.len();
     let shown = if count > ARGS_MAX { ARGS_MAX - 1 } else { count };
     let mut out: Vec<Vec<u8>> = args[..shown].iter().map(|arg| shown_arg(arg)).collect();
