@@ -14,6 +14,8 @@ use super::{Report, Totals, run};
 
 thread_local! {
     static PANIC: RefCell<Option<String>> = const { RefCell::new(None) };
+    /// This thread is in [`caught`].
+    static IS_CATCHING: Cell<bool> = const { Cell::new(false) };
     /// What this thread runs.
     static SEED: Cell<u64> = const { Cell::new(0) };
 }
@@ -22,7 +24,11 @@ thread_local! {
 fn catch_panics() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
-        std::panic::set_hook(Box::new(|info| {
+        let usual = std::panic::take_hook();
+        std::panic::set_hook(Box::new(move |info| {
+            if !IS_CATCHING.get() {
+                return usual(info);
+            }
             let text = payload_text(info.payload());
             let place = info.location().map(|at| format!(" ({}:{})", at.file(), at.line()));
             let text = text + &place.unwrap_or_default();
@@ -43,8 +49,10 @@ fn payload_text(payload: &(dyn Any + Send)) -> String {
 /// Runs something; the text of a panic.
 pub(super) fn caught<T>(act: impl FnOnce() -> T) -> Result<T, String> {
     catch_panics();
-    catch_unwind(AssertUnwindSafe(act))
-        .map_err(|payload| PANIC.take().unwrap_or_else(|| payload_text(&*payload)))
+    let was_catching = IS_CATCHING.replace(true);
+    let result = catch_unwind(AssertUnwindSafe(act));
+    IS_CATCHING.set(was_catching);
+    result.map_err(|payload| PANIC.take().unwrap_or_else(|| payload_text(&*payload)))
 }
 
 /// Runs a plan; a panic of the code under test is a violation.

@@ -21,8 +21,13 @@ fn the_same_seed_gives_the_same_trace() {
 #[test]
 fn a_few_seeds_run_clean() {
     for kind in PlanKind::ALL {
-        // Those take several times as long.
-        let seeds = if kind == PlanKind::Weeks { 1 } else { 2 };
+        let seeds = match kind {
+            // Those take several times as long.
+            PlanKind::Weeks => 1,
+            // Their clients wait for locks much of the time.
+            PlanKind::Transactions => 3,
+            _ => 2,
+        };
         let found = search(0, seeds, 1, 3, None, |seed| kind.plan(seed));
         assert_eq!(found.failures, [], "{kind:?}: {}", found.summary());
         assert_eq!(found.seeds, seeds);
