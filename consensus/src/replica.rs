@@ -134,6 +134,8 @@ pub struct Replica {
     pub(crate) vote_written: (Duration, Duration),
     /// When a hand-over timed out last.
     transfer_failed_at: Option<Duration>,
+    /// See [`Replica::keep_next_index`].
+    keeps_next_index: bool,
     /// See [`Replica::allow_lag`].
     pub(crate) lag_bytes: u64,
     stopped: bool,
@@ -227,6 +229,7 @@ impl Replica {
             tail_bytes: cfg.log_tail_bytes,
             vote_written: Default::default(),
             transfer_failed_at: None,
+            keeps_next_index: false,
             lag_bytes: 0,
             stopped: false,
             raw,
@@ -410,17 +413,23 @@ impl Replica {
         self.propose_entry(entry)
     }
 
-    /// The index that [`Self::propose`] would give an entry now. It stays that until the caller proposes something: Raft
-    /// adds entries by itself only to end a change of the membership, and during one there is no index.
+    /// The index that [`Self::propose`] would give an entry now. With [`Self::keep_next_index`] it stays that until the caller
+    /// proposes something. During a change of the membership there is none, because Raft ends that with an entry of its own.
     pub fn next_index(&self) -> Result<LogIndex, ProposeError> {
         self.check_leads()?;
         if self.is_recovering() {
             return Err(ProposeError::Recovering);
         }
-        if !self.serving || self.raw.raft.has_pending_conf() {
+        let is_joint = *self.raw.raft.prs().conf().auto_leave();
+        if !self.serving || self.raw.raft.has_pending_conf() || is_joint {
             return Err(ProposeError::Busy);
         }
         Ok(LogIndex(self.raw.raft.raft_log.last_index() + 1))
+    }
+
+    /// Whether the caller is making the entry for [`Self::next_index`]. Ticks add no entry meanwhile.
+    pub fn keep_next_index(&mut self, keeps: bool) {
+        self.keeps_next_index = keeps;
     }
 
     /// As [`Self::propose`], for an entry without which the executors cannot go on, not even to the end of a recovery.

@@ -273,6 +273,22 @@ fn the_lease_is_back_after_a_failed_hand_over_and_its_late_order_makes_no_leader
 }
 
 #[test]
+fn a_failed_hand_over_does_not_take_the_index_that_is_kept() {
+    for keeps in [true, false] {
+        let mut cluster = Cluster::new(3, World::calm(10));
+        let leader = cluster.elect();
+        cluster.run(ms(500));
+        let index = cluster.with(leader, |r, _| r.next_index()).unwrap();
+        cluster.with(leader, |r, _| r.keep_next_index(keeps));
+        let target = others(&cluster, leader)[0];
+        held_up_order(&mut cluster, leader, target);
+        cluster.run(ms(900));
+        let next = cluster.with(leader, |r, _| r.next_index()).unwrap();
+        assert_eq!(next == index, keeps);
+    }
+}
+
+#[test]
 fn only_a_voter_is_handed_over_to() {
     let mut cluster = Cluster::new(3, World::calm(10));
     let leader = cluster.elect();

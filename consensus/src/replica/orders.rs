@@ -128,7 +128,11 @@ impl Replica {
         let Some(end) = barred.filter(|_| self.transfer.is_none()) else { return };
         if self.raw.raft.raft_log.committed > end.0 {
             self.rounds.lift_bar();
-        } else if self.log_end().1 == end.0 && self.serving && self.in_flight.is_empty() {
+        } else if self.log_end().1 == end.0
+            && self.serving
+            && self.in_flight.is_empty()
+            && !self.keeps_next_index
+        {
             // The next tick tries again.
             let _ = self.propose_entry(Entry::default());
         }

@@ -64,6 +64,11 @@ impl Executing {
         self.batch.is_some()
     }
 
+    /// At most `index`. An entry that is committed at the index of a batch which is not proposed yet is another one.
+    pub(super) fn before_batch(&self, index: LogIndex) -> LogIndex {
+        self.batch.as_ref().map_or(index, |batch| index.min(LogIndex(batch.index.0 - 1)))
+    }
+
     /// The leadership is gone. Returns the requests that the executor had.
     pub(super) fn end(&mut self) -> Option<Bytes> {
         self.last = LogIndex(0);

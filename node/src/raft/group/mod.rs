@@ -289,6 +289,7 @@ impl Group {
     }
 
     pub(crate) fn tick(&mut self, now: Duration, shell: &Shell, retired: &Ranges) {
+        self.replica.keep_next_index(self.executing.has_batch());
         self.replica.tick(now);
         self.fit_log(now, &shell.node.room);
         self.publish_followers_memory(now);
@@ -602,7 +603,7 @@ impl Group {
         }
         faults::reach(Point::AfterCommit);
         if self.serves {
-            self.shared.commit_queue.commit(last);
+            self.shared.commit_queue.commit(self.executing.before_batch(last));
         }
         self.given_to_executor = last;
         let bytes = committed.iter().map(|entry| entry.data.len()).sum();
