@@ -9,6 +9,7 @@ use holdfast_platform::sync::lock;
 use holdfast_proto::frame::push::SlowClient;
 use holdfast_proto::frame::{AnswerStatus, RecordOp, exec_commands};
 use holdfast_proto::ids::WorkerId;
+use holdfast_proto::migration::unstamp;
 use holdfast_proto::parameters::ClusterSettings;
 use holdfast_proto::resp::encode;
 use holdfast_proto::text;
@@ -275,7 +276,7 @@ fn shown_record(op: RecordOp, body: &[u8]) -> Vec<Vec<u8>> {
     let body = match op {
         RecordOp::Exec => body,
         RecordOp::Commit => {
-            commit = transaction::decode(body).unwrap_or_default();
+            commit = transaction::decode(unstamp(body).0).unwrap_or_default();
             &commit.commands
         }
         _ => return shown_args(body),
