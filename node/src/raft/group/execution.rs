@@ -64,7 +64,8 @@ impl Executing {
         self.batch.is_some()
     }
 
-    /// At most `index`. An entry that is committed at the index of a batch which is not proposed yet is another one.
+    /// How far output may be released when `index` is committed. It stops short of a batch that is not proposed yet:
+    /// an entry committed at that batch's index does not have its writes.
     pub(super) fn before_batch(&self, index: LogIndex) -> LogIndex {
         self.batch.as_ref().map_or(index, |batch| index.min(LogIndex(batch.index.0 - 1)))
     }
