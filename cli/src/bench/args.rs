@@ -25,10 +25,10 @@ pub(crate) struct BenchArgs {
     /// Requests sent at once on each connection.
     #[arg(short = 'P', long, default_value_t = 1)]
     pub(crate) pipeline: usize,
-    /// Stop after this many requests in total (0: only --duration counts).
+    /// Stop after this many requests in total (0: only --seconds counts).
     #[arg(short = 'n', long, default_value_t = 0)]
     pub(crate) requests: u64,
-    /// Stop after this many seconds.
+    /// Stop after this many seconds, or at Ctrl-C.
     #[arg(long, default_value_t = 10.0)]
     pub(crate) seconds: f64,
     /// Requests per second in all (open loop; latency counts from when a request was due).
@@ -38,9 +38,10 @@ pub(crate) struct BenchArgs {
     /// lpush, rpop, hset, hget, sadd, zadd, mset, mget, ping, set-wait (SET, then WAIT 1 0).
     #[arg(long, default_value = "set")]
     pub(crate) mix: String,
-    /// Instead of --mix: one command, words split at blanks; __key__ and __value__ are filled in.
+    /// Instead of --mix: a command, words split at blanks; __key__, __value__ and __rand_int__ are filled in.
+    /// Repeat it for commands that go together as one request, such as a transaction.
     #[arg(long)]
-    pub(crate) command: Option<String>,
+    pub(crate) command: Vec<String>,
     /// How many different keys.
     #[arg(short = 'r', long, default_value_t = 1_000_000)]
     pub(crate) keys: u64,

@@ -138,9 +138,9 @@ impl Connection {
     fn new(index: usize, stream: ClientStream, load: &Load) -> Self {
         Self {
             stream,
-            chooser: Chooser::new(load.seed, index as u64),
+            chooser: Chooser::new(load.seed, index as u64, load.connections as u64),
             counters: Counters::new(),
-            out: Vec::with_capacity((load.workload.value_len() + 128) * load.pipeline),
+            out: Vec::new(),
             input: bytes::BytesMut::with_capacity(16 * 1024),
             scanner: ReplyScanner::default(),
             in_flight: VecDeque::new(),

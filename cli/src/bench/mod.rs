@@ -22,6 +22,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
+use tokio::signal::unix::{SignalKind, signal};
 use workload::Workload;
 
 pub(crate) fn run(args: &BenchArgs, certificate: &ClientCertificate) -> anyhow::Result<()> {
@@ -61,6 +62,7 @@ fn drive(args: &BenchArgs, load: &Arc<Load>, cpu: Cpu) -> anyhow::Result<Report>
         threads.push(thread);
     }
     barrier.wait();
+    stop_at_interrupt(Arc::clone(&stop))?;
     let cpu_before = cpu.read()?;
     let started = Instant::now();
     watch(args, &threads, &stop, &done, started);
@@ -75,6 +77,19 @@ fn drive(args: &BenchArgs, load: &Arc<Load>, cpu: Cpu) -> anyhow::Result<Report>
         total.add(&counters);
     }
     Ok(Report::new(args, elapsed, total, cpu_used))
+}
+
+/// The first Ctrl-C ends the run with its report. A second one ends the process, in case a server does not answer.
+fn stop_at_interrupt(stop: Arc<AtomicBool>) -> anyhow::Result<()> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
+    let mut interrupts = runtime.block_on(async { signal(SignalKind::interrupt()) })?;
+    thread::spawn(move || {
+        runtime.block_on(interrupts.recv());
+        stop.store(true, Ordering::Relaxed);
+        runtime.block_on(interrupts.recv());
+        std::process::exit(130);
+    });
+    Ok(())
 }
 
 /// Prints a line a second until the time is over or all requests are done.

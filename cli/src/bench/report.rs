@@ -46,7 +46,11 @@ impl Report {
         let requests = total.requests.max(1) as f64;
         let watched = !args.cpu_of.is_empty();
         Self {
-            workload: args.command.clone().unwrap_or_else(|| args.mix.clone()),
+            workload: if args.command.is_empty() {
+                args.mix.clone()
+            } else {
+                args.command.join("; ")
+            },
             connections: args.connections,
             pipeline: args.pipeline,
             value_len_bytes: args.value_len,

@@ -10,9 +10,7 @@ pub(crate) struct Workload {
     templates: Vec<(u64, Template)>,
     weight_total: u64,
     keys: u64,
-    key_len: usize,
     distribution: Distribution,
-    value: Vec<u8>,
 }
 
 /// One request: its bytes with holes for keys, and how many replies it earns.
@@ -23,8 +21,12 @@ struct Template {
 
 enum Part {
     Bytes(Vec<u8>),
-    Key,
+    KeyNumber { digits: usize },
+    Random,
 }
+
+/// Of `__rand_int__`, as in redis-benchmark.
+const RANDOM_DIGITS: usize = 12;
 
 enum Distribution {
     Uniform,
@@ -41,40 +43,32 @@ enum Distribution {
 /// A connection's own state of choices.
 pub(crate) struct Chooser {
     rng: Rng,
+    /// Of sequential keys, of which each connection takes its share.
     next: u64,
+    connections: u64,
 }
 
 impl Chooser {
-    pub(crate) fn new(seed: u64, connection: u64) -> Self {
-        Self {
-            rng: Rng::new(seed ^ connection.rotate_right(16)),
-            next: connection.wrapping_mul(7919),
-        }
+    pub(crate) fn new(seed: u64, connection: u64, connections: u64) -> Self {
+        Self { rng: Rng::new(seed ^ connection.rotate_right(16)), next: connection, connections }
     }
 }
 
 impl Workload {
     pub(crate) fn new(args: &BenchArgs) -> anyhow::Result<Self> {
-        let value = vec![b'x'; args.value_len];
         let mut templates = Vec::new();
         let mut weight_total = 0;
-        let mut add = |weight: u64, commands: &[Vec<String>]| {
-            weight_total += weight;
-            let template = Template::new(commands, &value).with_key_len(args.key_len.max(4));
-            templates.push((weight_total, template));
-        };
-        if let Some(command) = &args.command {
-            let words: Vec<String> = command.split_whitespace().map(str::to_owned).collect();
-            if words.is_empty() {
-                bail!("--command is empty");
-            }
-            add(1, &[words]);
-        } else {
+        if args.command.is_empty() {
             for part in args.mix.split(',') {
                 let (name, weight) = part.split_once(':').unwrap_or((part, "1"));
-                let weight = weight.parse().with_context(|| format!("bad weight in '{part}'"))?;
-                add(weight, &named(name)?);
+                let weight: u64 =
+                    weight.parse().with_context(|| format!("bad weight in '{part}'"))?;
+                weight_total += weight;
+                templates.push((weight_total, Template::new(&named(name)?, args)?));
             }
+        } else {
+            weight_total = 1;
+            templates.push((weight_total, Template::new(&args.command, args)?));
         }
         if weight_total == 0 {
             bail!("--mix has no weight above 0");
@@ -83,14 +77,7 @@ impl Workload {
             bail!("--keys must be at least 1");
         }
         let distribution = Distribution::named(&args.distribution, args.keys)?;
-        Ok(Self {
-            templates,
-            weight_total,
-            keys: args.keys,
-            key_len: args.key_len.max(4),
-            distribution,
-            value,
-        })
+        Ok(Self { templates, weight_total, keys: args.keys, distribution })
     }
 
     /// Appends one request; returns how many replies it earns.
@@ -106,10 +93,11 @@ impl Workload {
         for part in &template.parts {
             match part {
                 Part::Bytes(bytes) => out.extend_from_slice(bytes),
-                Part::Key => {
+                Part::Random => append_digits(chooser.rng.below(self.keys), RANDOM_DIGITS, out),
+                Part::KeyNumber { digits } => {
                     let number =
                         *key.get_or_insert_with(|| self.distribution.choose(chooser, self.keys));
-                    append_key(number, self.key_len, out);
+                    append_digits(number, *digits, out);
                     // A command with several keys names different ones.
                     key = Some((number + 1) % self.keys);
                 }
@@ -117,71 +105,84 @@ impl Workload {
         }
         template.replies
     }
-
-    pub(crate) fn value_len(&self) -> usize {
-        self.value.len()
-    }
 }
 
-fn append_key(mut number: u64, len: usize, out: &mut Vec<u8>) {
-    out.extend_from_slice(b"key:");
-    let digits_from = out.len();
-    out.resize(digits_from + len - "key:".len(), b'0');
-    let mut at = out.len();
-    while number > 0 && at > digits_from {
-        at -= 1;
-        out[at] = b'0' + (number % 10) as u8;
+/// The last `len` digits of the number, with leading zeros.
+fn append_digits(mut number: u64, len: usize, out: &mut Vec<u8>) {
+    let from = out.len();
+    out.resize(from + len, b'0');
+    for digit in out[from..].iter_mut().rev() {
+        *digit = b'0' + (number % 10) as u8;
         number /= 10;
     }
 }
 
 impl Template {
-    fn new(commands: &[Vec<String>], value: &[u8]) -> Self {
-        let mut parts = Vec::new();
-        let mut bytes = Vec::new();
-        for words in commands {
-            bytes.extend_from_slice(format!("*{}\r\n", words.len()).as_bytes());
+    fn new(commands: &[String], args: &BenchArgs) -> anyhow::Result<Self> {
+        let mut template = Self { parts: Vec::new(), replies: commands.len() as u32 };
+        for command in commands {
+            let words: Vec<&str> = command.split_whitespace().collect();
+            if words.is_empty() {
+                bail!("--command is empty");
+            }
+            template.push(Part::text(&format!("*{}\r\n", words.len())));
             for word in words {
-                match word.as_str() {
-                    "__key__" => {
-                        bytes.extend_from_slice(b"$\r\n");
-                        parts.push(Part::Bytes(std::mem::take(&mut bytes)));
-                        parts.push(Part::Key);
-                    }
-                    "__value__" => append_bulk(value, &mut bytes),
-                    word => append_bulk(word.as_bytes(), &mut bytes),
-                }
-                if word == "__key__" {
-                    bytes.extend_from_slice(b"\r\n");
-                }
+                let parts = Part::all_of(word, args);
+                let len: usize = parts.iter().map(Part::len).sum();
+                template.push(Part::text(&format!("${len}\r\n")));
+                parts.into_iter().for_each(|part| template.push(part));
+                template.push(Part::text("\r\n"));
             }
         }
-        parts.push(Part::Bytes(bytes));
-        Self { parts, replies: commands.len() as u32 }
+        Ok(template)
     }
 
-    /// Writes the length of keys into the holes' headers, known only now.
-    fn with_key_len(mut self, key_len: usize) -> Self {
-        let count = self.parts.len();
-        for at in 0..count {
-            let before_key = matches!(self.parts.get(at + 1), Some(Part::Key));
-            if let (true, Part::Bytes(bytes)) = (before_key, &mut self.parts[at]) {
-                bytes.truncate(bytes.len() - 2);
-                bytes.extend_from_slice(format!("{key_len}\r\n").as_bytes());
-            }
+    fn push(&mut self, part: Part) {
+        match (self.parts.last_mut(), part) {
+            (Some(Part::Bytes(last)), Part::Bytes(bytes)) => last.extend(bytes),
+            (_, part) => self.parts.push(part),
         }
-        self
     }
 }
 
-fn append_bulk(bytes: &[u8], out: &mut Vec<u8>) {
-    out.extend_from_slice(format!("${}\r\n", bytes.len()).as_bytes());
-    out.extend_from_slice(bytes);
-    out.extend_from_slice(b"\r\n");
+impl Part {
+    fn text(text: &str) -> Self {
+        Self::Bytes(text.as_bytes().to_vec())
+    }
+
+    fn all_of(mut word: &str, args: &BenchArgs) -> Vec<Self> {
+        let mut parts = Vec::new();
+        while let Some(first) = word.chars().next() {
+            word = if let Some(rest) = word.strip_prefix("__key__") {
+                let digits = args.key_len.saturating_sub("key:".len());
+                parts.extend([Self::text("key:"), Self::KeyNumber { digits }]);
+                rest
+            } else if let Some(rest) = word.strip_prefix("__value__") {
+                parts.push(Self::Bytes(vec![b'x'; args.value_len]));
+                rest
+            } else if let Some(rest) = word.strip_prefix("__rand_int__") {
+                parts.push(Self::Random);
+                rest
+            } else {
+                let (text, rest) = word.split_at(first.len_utf8());
+                parts.push(Self::text(text));
+                rest
+            };
+        }
+        parts
+    }
+
+    fn len(&self) -> usize {
+        match self {
+            Self::Bytes(bytes) => bytes.len(),
+            Self::KeyNumber { digits } => *digits,
+            Self::Random => RANDOM_DIGITS,
+        }
+    }
 }
 
-fn named(name: &str) -> anyhow::Result<Vec<Vec<String>>> {
-    let one = |line: &str| vec![line.split(' ').map(str::to_owned).collect::<Vec<_>>()];
+fn named(name: &str) -> anyhow::Result<Vec<String>> {
+    let one = |line: &str| vec![line.to_owned()];
     Ok(match name {
         "get" => one("GET __key__"),
         "set" => one("SET __key__ __value__"),
@@ -197,7 +198,7 @@ fn named(name: &str) -> anyhow::Result<Vec<Vec<String>>> {
         "mset" => one("MSET __key__ __value__ __key__ __value__ __key__ __value__"),
         "mget" => one("MGET __key__ __key__ __key__"),
         "ping" => one("PING"),
-        "set-wait" => vec![one("SET __key__ __value__").remove(0), one("WAIT 1 0").remove(0)],
+        "set-wait" => [one("SET __key__ __value__"), one("WAIT 1 0")].concat(),
         other => bail!("unknown command '{other}' in --mix"),
     })
 }
@@ -224,8 +225,9 @@ impl Distribution {
         match *self {
             Self::Uniform => chooser.rng.below(keys),
             Self::Sequential => {
-                chooser.next = chooser.next.wrapping_add(1);
-                chooser.next % keys
+                let key = chooser.next % keys;
+                chooser.next = key + chooser.connections;
+                key
             }
             Self::Zipf { theta, zeta_n, alpha, eta } => {
                 let u = (chooser.rng.draw() >> 11) as f64 / (1u64 << 53) as f64;
@@ -260,7 +262,7 @@ mod tests {
     fn requests_are_resp() {
         let workload = Workload::new(&args(&["-d", "3", "--key-len", "8", "-r", "1"])).unwrap();
         let mut out = Vec::new();
-        assert_eq!(workload.append(&mut Chooser::new(1, 0), &mut out), 1);
+        assert_eq!(workload.append(&mut Chooser::new(1, 0, 1), &mut out), 1);
         assert_eq!(out, b"*3\r\n$3\r\nSET\r\n$8\r\nkey:0000\r\n$3\r\nxxx\r\n");
     }
 
@@ -268,14 +270,35 @@ mod tests {
     fn several_commands_earn_several_replies() {
         let workload = Workload::new(&args(&["--mix", "set-wait", "-d", "1", "-r", "1"])).unwrap();
         let mut out = Vec::new();
-        assert_eq!(workload.append(&mut Chooser::new(1, 0), &mut out), 2);
+        assert_eq!(workload.append(&mut Chooser::new(1, 0, 1), &mut out), 2);
         assert!(out.ends_with(b"*3\r\n$4\r\nWAIT\r\n$1\r\n1\r\n$1\r\n0\r\n"));
+    }
+
+    #[test]
+    fn commands_go_together_and_have_placeholders_within_words() {
+        let line = ["--command", "MULTI", "--command", "SADD é:__key__ m__rand_int__", "-r", "1"];
+        let mut out = Vec::new();
+        let workload = Workload::new(&args(&[&line[..], &["--key-len", "6"]].concat())).unwrap();
+        assert_eq!(workload.append(&mut Chooser::new(1, 0, 1), &mut out), 2);
+        assert_eq!(
+            String::from_utf8(out).unwrap(),
+            "*1\r\n$5\r\nMULTI\r\n*3\r\n$4\r\nSADD\r\n$9\r\né:key:00\r\n$13\r\nm000000000000\r\n"
+        );
+    }
+
+    #[test]
+    fn connections_share_sequential_keys() {
+        let keys = [0, 1].map(|connection| {
+            let mut chooser = Chooser::new(1, connection, 2);
+            [(); 4].map(|()| Distribution::Sequential.choose(&mut chooser, 6))
+        });
+        assert_eq!(keys, [[0, 2, 4, 0], [1, 3, 5, 1]]);
     }
 
     #[test]
     fn zipf_prefers_small_keys() {
         let workload = Workload::new(&args(&["--distribution", "zipf", "-r", "1000"])).unwrap();
-        let mut chooser = Chooser::new(3, 0);
+        let mut chooser = Chooser::new(3, 0, 1);
         let mut low = 0;
         for _ in 0..10_000 {
             let key = workload.distribution.choose(&mut chooser, 1000);
