@@ -90,8 +90,10 @@ impl Allocator {
 
 // SAFETY: every pointer comes from `System` and goes back there under the same layout, `block_for` of the caller's or
 // else that itself, which is at least as large and as aligned. A kept block is handed out once.
+//
+// They are never inlined, so that they are optimised with this crate and not with the program's own.
 unsafe impl GlobalAlloc for Allocator {
-    #[inline]
+    #[inline(never)]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         transient::note_allocated(layout.size());
         tops::note(layout.size());
@@ -99,7 +101,7 @@ unsafe impl GlobalAlloc for Allocator {
         unsafe { self.in_memory(layout) }
     }
 
-    #[inline]
+    #[inline(never)]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         transient::note_allocated(layout.size());
         tops::note(layout.size());
@@ -107,14 +109,14 @@ unsafe impl GlobalAlloc for Allocator {
         unsafe { System.alloc_zeroed(block_for(layout).unwrap_or(layout)) }
     }
 
-    #[inline]
+    #[inline(never)]
     unsafe fn dealloc(&self, start: *mut u8, layout: Layout) {
         transient::note_freed(layout.size());
         // SAFETY: the caller vouches for the same.
         unsafe { self.free(start, layout) };
     }
 
-    #[inline]
+    #[inline(never)]
     unsafe fn realloc(&self, start: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         transient::note_freed(layout.size());
         transient::note_allocated(size);
