@@ -22,6 +22,11 @@ type Writer = <DefaultFileSystem as FileSystem>::Writer;
 /// The extension of files that entries are appended to.
 pub(super) const APPENDED: &str = "raftlog";
 
+/// New room is filled with zeros if the last had a sync for each so many bytes.
+static ZEROS: [u8; 32 << 10] = [0; _];
+/// What raft-engine allocates at a time. It asks for more only to write it at once.
+const ZEROED_BYTES_MAX: usize = 2 << 20;
+
 thread_local! {
     /// The [`number_of`] the file that this thread has read from last: raft-engine does not tell where an entry is.
     pub(super) static LAST_READ: Cell<Option<u64>> = const { Cell::new(None) };
@@ -242,6 +247,7 @@ impl Handle for LogHandle {
 
     fn sync(&self) -> Result<()> {
         sync_or_end(&self.file.path, || self.file.get().sync().map_err(with_number));
+        self.file.syncs.fetch_add(1, Ordering::Relaxed);
         faults::reach(Point::AfterFsync);
         Ok(())
     }
@@ -291,8 +297,19 @@ impl WriteExt for LogFileWriter {
         self.change(|writer| writer.truncate(offset))
     }
 
+    /// A sync of blocks that were only allocated also has to record that they are written, which doubles its time. So where
+    /// syncs are frequent the blocks are written once in advance, as PostgreSQL does with its log.
     fn allocate(&mut self, offset: usize, size: usize) -> Result<()> {
-        self.change(|writer| writer.allocate(offset, size))
+        self.change(|writer| writer.allocate(offset, size))?;
+        let syncs = self.file.syncs.swap(0, Ordering::Relaxed) as usize;
+        if size > syncs.min(ZEROED_BYTES_MAX / ZEROS.len()) * ZEROS.len() {
+            return Ok(());
+        }
+        self.file.change(|file| {
+            let mut writer = DefaultFileSystem.new_writer(Arc::clone(file))?;
+            writer.seek(SeekFrom::Start(offset as u64))?;
+            (0..size / ZEROS.len()).try_for_each(|_| writer.write_all(&ZEROS))
+        })
     }
 }
 
@@ -321,6 +338,26 @@ impl Seek for LogFileReader {
 mod tests {
     use super::*;
     use std::assert_matches;
+
+    #[test]
+    fn new_room_is_written_in_advance_only_behind_frequent_syncs() {
+        let (folder, files) = (tempfile::tempdir().unwrap(), LogFiles::default());
+        let (path, room) = (folder.path().join("log"), 2 * ZEROS.len());
+        let handle = Arc::new(files.create(&path).unwrap());
+        let mut writer = files.new_writer(Arc::clone(&handle)).unwrap();
+        for (syncs, byte) in [(1, 7), (2, 0), (0, 7)] {
+            // Allocating alone leaves these as they are.
+            std::fs::write(&path, vec![7; 10 + room + 10]).unwrap();
+            (0..syncs).for_each(|_| handle.sync().unwrap());
+            writer.allocate(10, room).unwrap();
+            assert!(
+                std::fs::read(&path).unwrap()
+                    == [vec![7; 10], vec![byte; room], vec![7; 10]].concat(),
+                "{syncs}"
+            );
+            assert_eq!(writer.position, 0);
+        }
+    }
 
     #[test]
     fn nothing_is_cut_off_after_a_read_has_failed() {

@@ -9,6 +9,7 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::AtomicU32;
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 
 use holdfast_platform::{durable, random, room};
@@ -29,6 +30,8 @@ pub(super) struct OpenFile {
     file: Mutex<Arc<File>>,
     /// See [`identity`]; `None`: it is not known.
     identity: Mutex<Option<(u64, u64)>>,
+    /// Since room was last allocated in it.
+    pub(super) syncs: AtomicU32,
 }
 
 /// Device and inode of what has this name.
@@ -116,7 +119,13 @@ impl OpenFiles {
         self.folder.get_or_init(|| Folder::mark(path.with_file_name(LOCK)));
         let (path, file) = (path.to_owned(), Mutex::new(Arc::new(file)));
         let identity = Mutex::new(identity(&path).ok());
-        let file = Arc::new(OpenFile { path: path.clone(), permission, file, identity });
+        let file = Arc::new(OpenFile {
+            path: path.clone(),
+            permission,
+            file,
+            identity,
+            syncs: AtomicU32::new(0),
+        });
         lock(&self.all).insert(path, Arc::downgrade(&file));
         file
     }
