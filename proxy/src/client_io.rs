@@ -398,10 +398,11 @@ fn poll_write<S: AsyncWrite + Unpin + ?Sized>(
     cx: &mut Context<'_>,
 ) -> Poll<io::Result<bool>> {
     let mut core = shell.core.borrow_mut();
+    let is_held = core.is_client_output_held(key);
     let Some((out, closing)) = core.client_output(key) else { return Poll::Ready(Ok(true)) };
     let mut total = 0;
     let mut full = false;
-    while !out.is_empty() && !full {
+    while !out.is_empty() && !full && !is_held {
         match Pin::new(&mut *stream).poll_write(cx, out)? {
             Poll::Ready(0) => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
             Poll::Ready(written) => {

@@ -508,6 +508,11 @@ impl WorkerCore {
         self.clients.output(key)
     }
 
+    /// Whether that is better written with the next reply, for which the client will be marked.
+    pub fn is_client_output_held(&mut self, key: ClientKey) -> bool {
+        self.clients.of_generation(key.index, key.generation).is_some_and(|it| it.is_output_held())
+    }
+
     /// So much of the client's output has been written: gives memory back and lets it go on. Whether
     /// there is something new to be written and done.
     pub fn client_written(&mut self, key: ClientKey, bytes: usize) -> bool {

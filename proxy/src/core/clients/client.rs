@@ -161,6 +161,8 @@ pub(crate) struct Client {
     pub(super) trailers: Vec<(u32, BytesMut)>,
     /// Number of the last item that became ready before its turn; meaningless if it is gone.
     pub(super) last_ready: u32,
+    /// The reply for which the output waits, and its length.
+    pub(super) held_output: Option<(u32, u32)>,
     pub(crate) authenticated: bool,
     /// Whose rights it has.
     pub(crate) account: Arc<Account>,
@@ -264,6 +266,7 @@ impl Client {
             replies: VecDeque::new(),
             first_reply: 0,
             last_ready: 0,
+            held_output: None,
             early_bytes: 0,
             withheld: Withheld::default(),
             window: Window::FIRST,

@@ -51,6 +51,21 @@ impl Client {
         number
     }
 
+    /// Lets the output wait for a reply that is next, if it has at most `bytes_max`, which are of no use without that. One
+    /// write costs both sides half as much as two.
+    pub(crate) fn hold_output_for(&mut self, reply: u32, bytes_max: usize) {
+        let len = self.output.len();
+        self.held_output =
+            (self.is_first_reply(reply) && len <= bytes_max).then_some((reply, len as u32));
+    }
+
+    /// Not any more once something else has been added.
+    pub(crate) fn is_output_held(&self) -> bool {
+        self.held_output == Some((self.first_reply, self.output.len() as u32))
+            && !self.replies.is_empty()
+            && !self.closing
+    }
+
     /// Whether nothing was asked after the request with this reply.
     pub(crate) fn is_last_reply(&self, number: u32) -> bool {
         number.wrapping_sub(self.first_reply) as usize + 1 == self.replies.len()

@@ -451,8 +451,10 @@ impl WorkerCore {
             }
             return;
         };
+        let acknowledged_bytes = "+OK\r\n".len() + "+QUEUED\r\n".len() * transaction.len();
         let rest = ExecRest::of(reply, *transaction);
         if let Some(client) = self.clients.get_mut(index) {
+            client.hold_output_for(reply, acknowledged_bytes);
             if !rest.is_whole_answer() || habit == Some(Habit::Alone) {
                 client.stall = Stall::Reply(reply);
             }

@@ -24,6 +24,40 @@ fn exec_body(request: &Received) -> (u16, Vec<String>) {
 }
 
 #[test]
+fn the_replies_of_a_pipelined_transaction_leave_together() {
+    let mut world = World::new(1);
+    let client = world.client();
+    world.send(client, "MULTI\nSET a 1\nEXEC\nBLPOP list 0");
+    assert!(world.core.is_client_output_held(client));
+    let sent = world.received(0);
+    world.reply(0, &sent[0], "*1\r\n+OK\r\n");
+    assert!(!world.core.is_client_output_held(client));
+    assert_eq!(world.told(client), "+OK\r\n+QUEUED\r\n*1\r\n+OK\r\n");
+}
+
+#[test]
+fn a_transaction_that_is_refused_holds_no_later_reply() {
+    let mut world = World::new(1);
+    let client = world.client();
+    for commands in ["MULTI\nNOSUCH", "SET a 1\nEXEC"] {
+        world.send(client, commands);
+        world.told(client);
+    }
+    world.send(client, "ECHO abc\nBLPOP list 0");
+    assert!(!world.core.is_client_output_held(client));
+}
+
+#[test]
+fn no_other_reply_waits_for_a_transaction() {
+    for commands in ["PING\nMULTI\nSET a 1\nEXEC", "MULTI\nSET a 1", "MULTI\nEXEC\nBLPOP list 0"] {
+        let mut world = World::new(1);
+        let client = world.client();
+        world.send(client, commands);
+        assert!(!world.core.is_client_output_held(client), "{commands}");
+    }
+}
+
+#[test]
 fn a_transaction_is_one_record() {
     let mut world = World::new(1);
     let client = world.client();
