@@ -1,6 +1,7 @@
 //! Makes the records that a primary puts into the log by itself. `apply/own_records.rs` reads them.
 
 use crate::{AuditPosition, DueFields, Engine, EngineLimits};
+use bytes::Bytes;
 use holdfast_proto::frame::{
     EVICT_VOLATILE, RECORD_HEADER_LEN, RecordHeader, RecordOp, UnblockReason,
 };
@@ -8,13 +9,14 @@ use holdfast_proto::ids::WorkerId;
 use holdfast_proto::resp::encode;
 use holdfast_proto::slot::Slot;
 use holdfast_proto::v1;
+use holdfast_proto::v1::move_step::Action;
 use prost::Message;
 
 /// Tells [`InternalRecord::sync_point`] from other ticks. The state machine ignores the tag of a tick.
 const SYNC_POINT_TAG: u64 = 1;
 
 /// A record of [`WorkerId::SHARD`].
-pub struct InternalRecord(pub Vec<u8>);
+pub struct InternalRecord(pub Bytes);
 
 impl InternalRecord {
     pub fn tick() -> Self {
@@ -105,8 +107,15 @@ impl InternalRecord {
     /// Another shard acts on it, or WAITAOF waits for it: a loss of power must not take it back, as it may the last writes.
     pub fn is_durable(&self) -> bool {
         RecordHeader::decode(&self.0).is_ok_and(|RecordHeader { op, tag, .. }| {
-            op == RecordOp::MoveSlots || (op, tag) == (RecordOp::Tick, SYNC_POINT_TAG)
+            op == RecordOp::MoveSlots && !self.is_followed_by_pieces()
+                || (op, tag) == (RecordOp::Tick, SYNC_POINT_TAG)
         })
+    }
+
+    /// Nobody acts on a piece of a move before the last one, whose sync covers them all.
+    fn is_followed_by_pieces(&self) -> bool {
+        let step = v1::MoveStep::decode(self.0.slice(RECORD_HEADER_LEN..));
+        matches!(step.map(|it| it.action), Ok(Some(Action::Stage(piece))) if !piece.last)
     }
 
     /// Deletes all data.
@@ -137,7 +146,7 @@ impl InternalRecord {
         let mut record = Vec::with_capacity(RECORD_HEADER_LEN + body.len());
         header.encode(&mut record);
         record.extend_from_slice(body);
-        Self(record)
+        Self(record.into())
     }
 }
 
@@ -145,4 +154,26 @@ fn array(names: impl Iterator<Item: AsRef<[u8]>>) -> Vec<u8> {
     let (names, mut body): (Vec<_>, _) = (names.collect(), Vec::new());
     encode::command(&mut body, names.iter().map(AsRef::as_ref));
     body
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn of_the_pieces_of_a_move_only_the_last_is_synced() {
+        let piece = |last| Action::Stage(v1::MovePiece { last, ..Default::default() });
+        let actions = [
+            piece(false),
+            piece(true),
+            Action::Freeze(Default::default()),
+            Action::Settle(Default::default()),
+        ];
+        let steps =
+            actions.map(|action| v1::MoveStep { action: Some(action), ..Default::default() });
+        assert_eq!(
+            steps.map(|step| InternalRecord::move_slots(1, &step).is_durable()),
+            [false, true, true, true]
+        );
+    }
 }
