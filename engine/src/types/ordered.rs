@@ -33,6 +33,37 @@ struct Child<K> {
     node: Node<K>,
 }
 
+/// How a change finds its place on the way down.
+trait Way<K> {
+    /// The child to go into. For an insertion, the end of a child is preferred to the beginning of the next.
+    fn child(&mut self, children: &[Child<K>], insertion: bool) -> usize;
+    fn place(self, keys: &[K], insertion: bool) -> usize;
+}
+
+/// By rank.
+impl<K> Way<K> for usize {
+    fn child(&mut self, children: &[Child<K>], insertion: bool) -> usize {
+        child_of(children, self, insertion)
+    }
+
+    fn place(self, _: &[K], _: bool) -> usize {
+        self
+    }
+}
+
+/// Behind the keys for which this holds, or for a removal at the last of them. It needs no count of any node.
+struct Behind<F>(F);
+
+impl<K, F: FnMut(&K) -> bool> Way<K> for Behind<F> {
+    fn child(&mut self, children: &[Child<K>], _: bool) -> usize {
+        children.partition_point(|child| self.0(&child.first)).saturating_sub(1)
+    }
+
+    fn place(self, keys: &[K], insertion: bool) -> usize {
+        keys.partition_point(self.0) - usize::from(!insertion)
+    }
+}
+
 impl<K: Copy> Ordered<K> {
     pub(crate) fn new() -> Self {
         Self { root: Node::Leaf(Vec::new()), len: 0, memory: 0 }
@@ -83,9 +114,18 @@ impl<K: Copy> Ordered<K> {
     /// Inserts in front of the key with this rank.
     pub(crate) fn insert_at(&mut self, rank: usize, key: K) {
         assert!(rank <= self.len);
+        self.insert(rank, key);
+    }
+
+    /// Inserts behind the keys that `before` holds for.
+    pub(crate) fn insert_behind(&mut self, before: impl FnMut(&K) -> bool, key: K) {
+        self.insert(Behind(before), key);
+    }
+
+    fn insert(&mut self, way: impl Way<K>, key: K) {
         let before = self.root.own_memory();
         let mut added = 0isize;
-        let split = self.root.insert(rank, key, rank == self.len, &mut added);
+        let split = self.root.insert(way, key, true, &mut added);
         self.len += 1;
         if let Some(right) = split {
             let left = std::mem::replace(&mut self.root, Node::Inner(Vec::with_capacity(2)));
@@ -103,8 +143,17 @@ impl<K: Copy> Ordered<K> {
     /// Removes and returns the key with this rank.
     pub(crate) fn remove_at(&mut self, rank: usize) -> K {
         assert!(rank < self.len);
+        self.remove(rank)
+    }
+
+    /// Removes and returns the last key that `up_to` holds for. There must be one.
+    pub(crate) fn remove_last_of(&mut self, up_to: impl FnMut(&K) -> bool) -> K {
+        self.remove(Behind(up_to))
+    }
+
+    fn remove(&mut self, way: impl Way<K>) -> K {
         let mut added = -(self.root.own_memory() as isize);
-        let key = self.root.remove(rank, &mut added);
+        let key = self.root.remove(way, &mut added);
         added += self.root.own_memory() as isize;
         self.len -= 1;
         while let Node::Inner(children) = &mut self.root {
@@ -193,17 +242,18 @@ impl<K: Copy> Ordered<K> {
 }
 
 impl<K: Copy> Node<K> {
-    /// Inserts at `rank`; returns the right half if the node had to be split. `added` grows by the
+    /// Returns the right half if the node had to be split. `is_last`: no node is to its right. `added` grows by the
     /// memory of nodes other than this one.
     fn insert(
         &mut self,
-        mut rank: usize,
+        mut way: impl Way<K>,
         key: K,
         is_last: bool,
         added: &mut isize,
     ) -> Option<Child<K>> {
         match self {
             Self::Leaf(keys) => {
+                let rank = way.place(keys, true);
                 if keys.len() < FANOUT {
                     if keys.len() == keys.capacity() {
                         keys.reserve_exact(GROWTH.min(FANOUT - keys.len()));
@@ -211,7 +261,7 @@ impl<K: Copy> Node<K> {
                     keys.insert(rank, key);
                     return None;
                 }
-                let mut right = split(keys, is_last);
+                let mut right = split(keys, is_last && rank == keys.len());
                 if rank > keys.len() || (rank == keys.len() && right.is_empty()) {
                     right.insert(rank - keys.len(), key);
                 } else {
@@ -223,10 +273,11 @@ impl<K: Copy> Node<K> {
                 Some(Child { first: node.first_key(), count, node })
             }
             Self::Inner(children) => {
-                let index = child_of(children, &mut rank, true);
+                let index = way.child(children, true);
+                let is_last = is_last && index + 1 == children.len();
                 let child = &mut children[index];
                 *added -= child.node.own_memory() as isize;
-                let new = child.node.insert(rank, key, is_last, added);
+                let new = child.node.insert(way, key, is_last, added);
                 *added += child.node.own_memory() as isize;
                 child.first = child.node.first_key();
                 child.count += 1;
@@ -236,7 +287,7 @@ impl<K: Copy> Node<K> {
                     children.insert(index + 1, new);
                     return None;
                 }
-                let mut right = split(children, is_last);
+                let mut right = split(children, is_last && new.count == 1);
                 if index + 1 > children.len() || right.is_empty() {
                     right.insert(index + 1 - children.len(), new);
                 } else {
@@ -250,11 +301,11 @@ impl<K: Copy> Node<K> {
         }
     }
 
-    /// Removes the key of `rank`; `added` changes by the memory of nodes other than this one.
-    fn remove(&mut self, mut rank: usize, added: &mut isize) -> K {
+    /// `added` changes by the memory of nodes other than this one.
+    fn remove(&mut self, mut way: impl Way<K>, added: &mut isize) -> K {
         match self {
             Self::Leaf(keys) => {
-                let key = keys.remove(rank);
+                let key = keys.remove(way.place(keys, false));
                 // The same pending entries can be claimed by one consumer after the other, also while memory is short.
                 if keys.len() <= keys.capacity() / 4 {
                     keys.shrink_to(2 * keys.len());
@@ -262,10 +313,10 @@ impl<K: Copy> Node<K> {
                 key
             }
             Self::Inner(children) => {
-                let index = child_of(children, &mut rank, false);
+                let index = way.child(children, false);
                 let child = &mut children[index];
                 *added -= child.node.own_memory() as isize;
-                let key = child.node.remove(rank, added);
+                let key = child.node.remove(way, added);
                 *added += child.node.own_memory() as isize;
                 child.count -= 1;
                 if child.count == 0 {

@@ -388,39 +388,51 @@ impl Big {
     /// Adds an element that is greater than all others.
     fn append(&mut self, member: &[u8], score: f64) {
         let hash = self.table.hash(member);
-        self.add(hash, member, score, self.order.len());
+        let place = self.add(hash, member, score);
+        self.order.insert_at(self.order.len(), place);
     }
 
     fn insert(&mut self, member: &[u8], score: f64) -> Inserted {
         let hash = self.table.hash(member);
         let Some(old) = self.table.get_hashed(hash, member).map(Scored::score) else {
-            let rank = self.rank(member, score);
-            self.add(hash, member, score, rank);
+            let place = self.add(hash, member, score);
+            self.put_in_order(member, place);
             return Inserted::Added;
         };
         if old == score {
             return Inserted::Same;
         }
-        let mut place = self.order.remove_at(self.rank(member, old));
+        let mut place = self.take_from_order(member, old);
         self.table.step();
         let element = self.table.get_mut_hashed(hash, member).expect("found above");
         element.set_score(score);
         place.score = score;
-        self.order.insert_at(self.rank(member, score), place);
+        self.put_in_order(member, place);
         Inserted::Moved
     }
 
-    fn add(&mut self, hash: u64, member: &[u8], score: f64, rank: usize) {
+    /// To the table only.
+    fn add(&mut self, hash: u64, member: &[u8], score: f64) -> Place {
         let element = Scored::new(member, score);
+        let place = Place { score, element: element.pointer() };
         self.memory += element.memory();
-        self.order.insert_at(rank, Place { score, element: element.pointer() });
         self.table.insert_hashed(hash, element);
+        place
+    }
+
+    fn put_in_order(&mut self, member: &[u8], place: Place) {
+        let before = |other: &Place| other.compare(&self.table, member, place.score).is_lt();
+        self.order.insert_behind(before, place);
+    }
+
+    fn take_from_order(&mut self, member: &[u8], score: f64) -> Place {
+        self.order.remove_last_of(|place| place.compare(&self.table, member, score).is_le())
     }
 
     fn remove(&mut self, member: &[u8]) -> Option<f64> {
         let hash = self.table.hash(member);
         let score = self.table.get_hashed(hash, member)?.score();
-        self.order.remove_at(self.rank(member, score));
+        self.take_from_order(member, score);
         self.drop_element(hash, member);
         Some(score)
     }
@@ -442,9 +454,7 @@ impl Big {
 
     /// How many elements come before this one, which need not be there.
     fn rank(&self, member: &[u8], score: f64) -> usize {
-        self.order.partition_point(|place| {
-            place.score < score || (place.score == score && self.member(*place) < member)
-        })
+        self.order.partition_point(|place| place.compare(&self.table, member, score).is_lt())
     }
 
     fn element(&self, place: Place) -> (Item<'_>, f64) {
@@ -452,10 +462,26 @@ impl Big {
     }
 
     fn member(&self, place: Place) -> &[u8] {
+        place.member(&self.table)
+    }
+}
+
+impl Place {
+    /// The member is only read if the scores are equal.
+    #[inline]
+    fn compare(self, owner: &Table<Scored>, member: &[u8], score: f64) -> Ordering {
+        match self.score == score {
+            true => self.member(owner).cmp(member),
+            false if self.score < score => Ordering::Less,
+            false => Ordering::Greater,
+        }
+    }
+
+    fn member(self, _owner: &Table<Scored>) -> &[u8] {
         // SAFETY: every place in `order` points at an element that `table` owns: elements are added
         // to both, and taken out of the order before the table frees them. Rehashing moves the
         // pointers of elements, not the elements. `remove_rank` reads the member before that.
-        unsafe { place.element.member() }
+        unsafe { self.element.member() }
     }
 }
 
