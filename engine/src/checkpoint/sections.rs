@@ -11,7 +11,7 @@ use crate::rdb::encode::{self, length, plain_string};
 use crate::rdb::{self, opcode};
 use crate::script::{Flags, Function, Libraries};
 use crate::session::blocking::{BlockKind, BlockRequest, Waiter, WaiterName};
-use crate::session::lane::{BlockedCommand, Kept, LOST, Lane, Payload, Replies, SHORT_REPLY};
+use crate::session::lane::{BlockedCommand, Kept, LOST, Lane, Replies, SHORT_REPLY};
 use holdfast_proto::ids::WorkerId;
 use holdfast_proto::slot::Slot;
 use std::ops::RangeInclusive;
@@ -216,6 +216,10 @@ fn write_kept(kept: Option<&Kept>, room: &mut usize, out: &mut Vec<u8>) {
             out.push(KEPT_INT);
             out.extend_from_slice(&value.to_le_bytes());
         }
+        Some(Kept::Inline(len, bytes)) => {
+            out.push(KEPT_BYTES);
+            plain_string(&bytes[..usize::from(*len)], out);
+        }
         Some(Kept::Bytes(payload)) => {
             out.push(KEPT_BYTES);
             let long = if payload.0.len() > SHORT_REPLY { payload.0.len() } else { 0 };
@@ -367,7 +371,7 @@ impl<'a> Section<'a> {
                 use crate::rdb::decode::Source;
                 Kept::Int(i64::from_le_bytes(self.0.source.array()?))
             }
-            KEPT_BYTES => Kept::Bytes(Box::new(Payload(self.bytes()?))),
+            KEPT_BYTES => Kept::from_bytes(self.0.string()?),
             KEPT_BLOCKED => Kept::Blocked,
             _ => return Err(LoadError::Section),
         }))

@@ -185,7 +185,15 @@ impl Engine {
         out: &mut Outcomes,
     ) {
         let (mut kind, mut looked_at, mut promised) = (None, None, 0);
-        for order in self.space.waiters.waiting_for(place) {
+        let has_group_readers = self.space.waiters.has_group_readers(place);
+        // Mostly the first of thousands takes all that there is, so they are fetched in growing portions.
+        let (mut orders, mut from, mut count) = (Vec::new().into_iter(), 0, 1);
+        while let Some(order) = orders.next().or_else(|| {
+            count *= 2;
+            orders = self.space.waiters.waiting_for(place, from, count).into_iter();
+            orders.next()
+        }) {
+            from = order + 1;
             let is_peek = self.space.waiters.get(order).is_some_and(is_peek);
             let len = || self.space.entry(place.0, &place.1)?.value().aggregate_len();
             // One that takes at once would take the element of a waiter before it.
@@ -197,6 +205,9 @@ impl Engine {
             // Only a waiter that has run can have changed it.
             if looked_at.replace(*position) != Some(*position) {
                 kind = self.kind_of(place);
+            }
+            if kind.is_none() && !has_group_readers && promised == 0 {
+                return;
             }
             if !in_vain.contains(&order) && self.serve(order, kind, turn, position, out) {
                 in_vain.insert(order);

@@ -19,6 +19,17 @@ fn the_first_to_wait_is_served_first() {
 }
 
 #[test]
+fn a_push_serves_as_many_as_it_has_elements_for() {
+    let mut client = Client::new();
+    (1..=40).for_each(|tag| assert_eq!(client.all("BLPOP k 0"), blocked(tag)));
+    for (count, tags) in [(1, 1..=1), (17, 2..=18), (30, 19..=40)] {
+        let answers = client.all(&format!("RPUSH k{}", " x".repeat(count)));
+        assert!(answers[1..].iter().map(|(tag, ..)| *tag).eq(tags), "{answers:?}");
+    }
+    assert_eq!(client.run("LLEN k"), ":8\r\n");
+}
+
+#[test]
 fn a_served_move_serves_the_next() {
     let mut client = Client::new();
     assert_eq!(client.all("BLMOVE a b LEFT RIGHT 0"), blocked(1));

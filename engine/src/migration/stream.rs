@@ -274,7 +274,7 @@ mod tests {
     #[test]
     fn the_long_replies_of_all_lanes_of_a_move_share_one_bound() {
         let replies = [Kept::from_bytes(&vec![b'x'; KEPT_BYTES_MAX / 4])].into();
-        let lane = Lane { worker: WorkerId(1), next: 2, replies, blocked: Vec::new() };
+        let lane = Lane { worker: WorkerId(1), next: 2, replies, blocked: Default::default() };
         let mut writer = Writer::new(0);
         (0..6).for_each(|slot| writer.lane(Slot::new(slot).unwrap(), &lane));
         assert_eq!(writer.bytes.len() >> 20, KEPT_BYTES_MAX >> 20);

@@ -454,9 +454,14 @@ impl Waiters {
         })
     }
 
-    /// Who waits for a key, in order.
-    pub(crate) fn waiting_for(&self, place: &WaitedKey) -> Vec<u64> {
-        self.by_key.get(place).map(|it| it.orders.iter().copied().collect()).unwrap_or_default()
+    /// The first `count` who wait for a key, `from` this order on.
+    pub(crate) fn waiting_for(&self, place: &WaitedKey, from: u64, count: usize) -> Vec<u64> {
+        let orders = self.by_key.get(place).into_iter().flat_map(|it| it.orders.range(from..));
+        orders.take(count).copied().collect()
+    }
+
+    pub(crate) fn has_group_readers(&self, place: &WaitedKey) -> bool {
+        self.by_key.get(place).is_some_and(|of_key| of_key.group_readers > 0)
     }
 
     pub(crate) fn next_deadline(&self) -> Option<u64> {

@@ -10,7 +10,7 @@ use holdfast_proto::ids::WorkerId;
 use holdfast_proto::ranges::Ranges;
 use holdfast_proto::slot::{SLOT_COUNT, Slot};
 use smallvec::SmallVec;
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::iter::Sum;
 use std::ops::{AddAssign, RangeInclusive, SubAssign};
 
@@ -32,11 +32,17 @@ pub(crate) const LOST: &[u8] =
 pub(crate) enum Kept {
     Ok,
     Int(i64),
+    /// So many bytes of an encoded reply, such as a null or a score.
+    Inline(u8, [u8; INLINE_BYTES]),
     /// Any other reply, encoded. (Doubly boxed: lanes have many of these and most are `Ok`.)
     Bytes(Box<Payload>),
     /// The command blocked; its state is in [`Lane::blocked`].
     Blocked,
 }
+
+/// What fits beside the tag and the length.
+const INLINE_BYTES: usize = 14;
+const _: () = assert!(size_of::<Kept>() == INLINE_BYTES + 2);
 
 /// An encoded reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,6 +56,11 @@ impl Kept {
         let int = reply.strip_circumfix(b":", b"\r\n");
         match int.and_then(crate::types::num::parse_i64) {
             Some(value) => Self::Int(value),
+            None if reply.len() <= INLINE_BYTES => {
+                let mut bytes = [0; INLINE_BYTES];
+                bytes[..reply.len()].copy_from_slice(reply);
+                Self::Inline(reply.len() as u8, bytes)
+            }
             None => Self::Bytes(Box::new(Payload(reply.into()))),
         }
     }
@@ -63,6 +74,7 @@ impl Kept {
                 out.extend_from_slice(itoa::Buffer::new().format(*value).as_bytes());
                 out.extend_from_slice(b"\r\n");
             }
+            Self::Inline(len, bytes) => out.extend_from_slice(&bytes[..usize::from(*len)]),
             Self::Bytes(payload) => out.extend_from_slice(&payload.0),
             Self::Blocked => {}
         }
@@ -147,7 +159,8 @@ pub(crate) struct Lane {
     pub(crate) next: u64,
     /// Replies of `next - replies.len() .. next`.
     pub(crate) replies: Replies,
-    pub(crate) blocked: Vec<BlockedCommand>,
+    /// By their seq.
+    pub(crate) blocked: VecDeque<BlockedCommand>,
 }
 
 /// What a record with some seq means to its lane.
@@ -247,7 +260,7 @@ impl Lanes {
         let memory = reply.memory();
         let lane = self.lane_mut(slot, worker).expect("the record was admitted to its lane");
         if reply == Kept::Blocked {
-            lane.blocked.push(BlockedCommand { seq: lane.next, reply: None });
+            lane.blocked.push_back(BlockedCommand { seq: lane.next, reply: None });
         }
         lane.next += 1;
         lane.replies.push(reply);
@@ -259,8 +272,8 @@ impl Lanes {
         self.preserve(slot);
         let memory = reply.memory();
         let Some(lane) = self.lane_mut(slot, worker) else { return };
-        if let Some(blocked) = lane.blocked.iter_mut().find(|blocked| blocked.seq == seq) {
-            blocked.reply = Some(reply);
+        if let Some(at) = lane.find_blocked(seq) {
+            lane.blocked[at].reply = Some(reply);
             self.kept += memory;
         }
     }
@@ -269,10 +282,11 @@ impl Lanes {
     pub(crate) fn forget_blocked(&mut self, slot: Slot, worker: WorkerId, seq: u64) -> bool {
         self.preserve(slot);
         let Some(lane) = self.lane_mut(slot, worker) else { return false };
-        let Some(at) = lane.blocked.iter().position(|blocked| blocked.seq == seq) else {
+        let Some(at) = lane.find_blocked(seq) else {
             return false;
         };
-        let memory = lane.blocked.remove(at).reply.map(|reply| reply.memory()).unwrap_or_default();
+        let memory =
+            lane.blocked.remove(at).and_then(|it| Some(it.reply?.memory())).unwrap_or_default();
         // Nothing counts the room, and each slot has a lane.
         if lane.blocked.capacity() > 4 * lane.blocked.len().max(1) {
             lane.blocked.shrink_to_fit();
@@ -436,7 +450,7 @@ impl Lanes {
             if seq != 1 || self.is_retired(worker) {
                 return false;
             }
-            let lane = Lane { worker, next: 1, replies: Replies::new(), blocked: Vec::new() };
+            let lane = Lane { worker, next: 1, replies: Replies::new(), blocked: VecDeque::new() };
             self.restore(slot, lane);
         }
         true
@@ -469,9 +483,13 @@ impl Lane {
         freed
     }
 
+    fn find_blocked(&self, seq: u64) -> Option<usize> {
+        self.blocked.binary_search_by_key(&seq, |blocked| blocked.seq).ok()
+    }
+
     fn repeated(&self, seq: u64) -> Admission {
-        if let Some(blocked) = self.blocked.iter().find(|blocked| blocked.seq == seq) {
-            return blocked.reply.clone().map_or(Admission::StillBlocked, Admission::Kept);
+        if let Some(at) = self.find_blocked(seq) {
+            return self.blocked[at].reply.clone().map_or(Admission::StillBlocked, Admission::Kept);
         }
         let first = self.next - self.replies.len() as u64;
         match seq.checked_sub(first).and_then(|at| self.replies.get(at as usize)) {
@@ -497,7 +515,7 @@ mod tests {
     #[test]
     fn a_lane_does_not_keep_the_room_of_a_burst() {
         let (mut lanes, slot, worker) = (Lanes::default(), Slot::default(), WorkerId(1));
-        let lane = Lane { worker, next: 1, replies: Replies::new(), blocked: Vec::new() };
+        let lane = Lane { worker, next: 1, replies: Replies::new(), blocked: VecDeque::new() };
         lanes.slots = vec![vec![lane]];
         (0..1000).for_each(|_| lanes.keep(slot, worker, Kept::Blocked));
         (1..1000).for_each(|seq| assert!(lanes.forget_blocked(slot, worker, seq)));
