@@ -67,9 +67,6 @@ pub struct Stats {
     pub libraries_bytes: u64,
 }
 
-/// Slots of flushed databases that are freed at a time: a thousandth of the keys.
-const GARBAGE_SLOTS: usize = 16;
-
 impl Engine {
     pub fn new(cfg: EngineConfig) -> Self {
         let space = Keyspace::new(cfg.databases, cfg.hash_seed);
@@ -97,6 +94,7 @@ impl Engine {
     #[inline]
     pub(crate) fn end_record(&mut self, out: &mut Outcomes) {
         self.space.end_lookups(&self.cfg.limits);
+        self.space.free_garbage_for_growth();
         if !self.space.effects.list.is_empty() {
             self.space.effects.move_to(&mut out.effects);
         }
@@ -210,14 +208,13 @@ impl Engine {
         self.expiry_cycle.run(&mut self.space, now_ms, budget, due)
     }
 
-    /// Frees a part of what was flushed. Every replica must call it while it [`Engine::has_garbage`].
+    /// Frees a part of what was flushed or deleted. Every replica must call it while it [`Engine::has_garbage`].
     pub fn collect_garbage(&mut self) {
-        self.space.collect_garbage(GARBAGE_SLOTS);
+        self.space.collect_garbage();
     }
 
-    /// Frees about so many bytes of what was flushed, if there is that much.
-    pub fn collect_garbage_for(&mut self, bytes: usize) {
-        self.space.collect_garbage_for(bytes);
+    pub fn collect_all_garbage(&mut self) {
+        self.space.collect_all_garbage();
     }
 
     /// Bytes that [`Engine::memory_used`] does not count, and that are still to be gone through: flushed data, and the

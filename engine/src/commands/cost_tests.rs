@@ -192,15 +192,61 @@ fn what_is_flushed_counts_until_it_is_freed() {
 }
 
 #[test]
-fn what_is_flushed_is_freed_as_fast_as_is_asked() {
+fn what_is_flushed_is_freed_as_fast_as_the_data_grow_again() {
     let mut client = Client::new();
-    (0..20_000).for_each(|key| drop(client.run(&format!("SET {key} {}", "x".repeat(100)))));
+    let fill = |client: &mut Client, keys| {
+        (0..keys).for_each(|key| drop(client.run(&format!("SET {key} {}", "x".repeat(100)))))
+    };
+    fill(&mut client, 20_000);
     client.run("FLUSHALL");
-    let bytes = client.shard.engine.uncounted_memory();
-    for (part, is_left) in [(4, true), (1, false)] {
-        client.shard.engine.collect_garbage_for(bytes / part);
+    for (keys, is_left) in [(5000, true), (25_000, false)] {
+        fill(&mut client, keys);
         assert_eq!(client.shard.engine.has_garbage(), is_left);
     }
+}
+
+#[test]
+fn a_large_value_is_freed_in_parts_however_it_goes() {
+    for add in ["SADD k", "HSET k", "ZADD k"] {
+        for end in ["UNLINK k", "DEL k", "SET k v", "RENAME other k", "PEXPIREAT k 1", "FLUSHDB"] {
+            let mut client = Client::new();
+            client.run("SET other v");
+            client.run(&(0..40_000).fold(add.to_owned(), |line, n| line + &format!(" {n}")));
+            let bytes = client.shard.engine.memory_used();
+            client.run(end);
+            let freed = bytes - client.shard.engine.memory_used();
+            let (engine, mut turns) = (&mut client.shard.engine, 0);
+            assert!(engine.uncounted_memory() > freed / 2, "{add}, {end}");
+            while engine.has_garbage() {
+                engine.collect_garbage();
+                turns += 1;
+            }
+            assert!(turns > 3 && engine.uncounted_memory() == 0, "{add}, {end}: {turns}");
+        }
+    }
+}
+
+#[test]
+fn a_script_that_replaces_a_large_value_again_and_again_leaves_one_to_be_freed() {
+    let mut client = Client::new();
+    client.run(&(0..10_000).fold("SADD k".to_owned(), |line, n| line + &format!(" m{n}")));
+    let bytes = client.shard.engine.memory_used();
+    let script = "redis.call('SUNIONSTORE','{k}2','k')".repeat(20) + "return(7)";
+    assert_eq!(client.run(&format!("EVAL {script} 0")), ":7\r\n");
+    assert!(client.shard.engine.uncounted_memory() < 2 * bytes);
+}
+
+#[test]
+fn what_a_script_has_deleted_is_freed_while_it_stores_other_data() {
+    let mut client = Client::new();
+    for key in ["a", "b"] {
+        client.run(&(0..10_000).fold(format!("SADD {key}"), |line, n| line + &format!(" m{n}")));
+    }
+    // At its end the data have not grown.
+    let script =
+        "redis.call('DEL','a')redis.call('SETRANGE','s',2e6,'x')redis.call('DEL','s')return(7)";
+    assert_eq!(client.run(&format!("EVAL {script} 0")), ":7\r\n");
+    assert!(!client.shard.engine.has_garbage());
 }
 
 /// With the member hashed for each operand this is 3 TB of work, and does not end.

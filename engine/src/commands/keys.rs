@@ -26,12 +26,14 @@ const SAME_OBJECT: CommandError =
 /// DEL and UNLINK: freeing memory never blocks anybody but this shard's replica for microseconds
 /// per thousand elements, so they are the same.
 fn del(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
+    ctx.keys.prefetch(args[1..].iter().copied());
     let removed = args[1..].iter().filter(|key| ctx.keys.delete(key)).count();
     ctx.reply.count(removed);
     Ok(())
 }
 
 fn exists(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
+    ctx.keys.prefetch(args[1..].iter().copied());
     let found = args[1..].iter().filter(|key| ctx.keys.look(key)).count();
     ctx.reply.count(found);
     Ok(())
@@ -39,6 +41,7 @@ fn exists(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
 
 /// Looking a key up touches it, also for a client with CLIENT NO-TOUCH.
 fn touch(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
+    ctx.keys.prefetch(args[1..].iter().copied());
     let no_touch = std::mem::replace(&mut ctx.keys.space().no_touch, false);
     let found = args[1..].iter().filter(|key| ctx.keys.get(key).is_some()).count();
     ctx.keys.space().no_touch = no_touch;

@@ -3,9 +3,9 @@
 use super::{Command, CommandResult, Ctx, is_option};
 use crate::commands::error::CommandError;
 use crate::memory::scratch::Scratch;
-use crate::store::Keys;
 use crate::store::entry::{Deadline, Entry};
 use crate::store::table::Keyed;
+use crate::store::{Clock, Db, Keys};
 use crate::types::num::int_arg;
 use crate::types::packed::Item;
 use holdfast_proto::glob;
@@ -108,13 +108,15 @@ fn scan(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
         return Err(CommandError::Syntax);
     }
     let (mut found, mut scratch) = (Vec::new(), Scratch::of(&mut ctx.keys));
+    let (mut living, db) = (Living::at(ctx.keys.clock()), usize::from(ctx.keys.db()));
+    let db = &ctx.keys.space().dbs[db];
     // Empty buckets count too, so that a sparse table cannot hold up others.
     for _ in 0..options.count.saturating_mul(10) {
         let before = found.len();
-        cursor = scan_bucket(&mut ctx.keys, cursor, &mut found);
+        cursor = scan_bucket(db, cursor, &mut found);
         // The count is a hint. Each name is held here and in the reply.
-        let new = found[before..].iter().flat_map(|key| [key; 2]);
-        let fits = new.map(|key| Item::Bytes(key)).all(|key| scratch.take(key));
+        let new = found[before..].iter().flat_map(|entry| [entry.key(); 2]);
+        let fits = new.map(Item::Bytes).all(|key| scratch.take(key));
         if cursor == 0 || found.len() >= options.count || !fits {
             break;
         }
@@ -125,25 +127,46 @@ fn scan(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
             .is_none_or(|name| name.eq_ignore_ascii_case(entry.value().type_name().as_bytes()))
     };
     // What is due stays where it is: which keys a step meets may depend on the tables' layout.
-    found.retain(|key| options.matches(key) && ctx.keys.peek_live(key).is_some_and(is_wanted));
+    found.retain(|entry| options.matches(entry.key()) && living.has(entry) && is_wanted(entry));
     ctx.reply.array(2);
     ctx.reply.bulk_unsigned(cursor);
     ctx.reply.array(found.len());
-    for key in &found {
-        ctx.reply.bulk(key);
-    }
+    found.iter().for_each(|entry| ctx.reply.bulk(entry.key()));
+    living.end(&mut ctx.keys);
     options.end()
 }
 
+/// Tells the keys that have not expired, of those that were found without a lookup.
+struct Living {
+    clock: Clock,
+    saw_due: bool,
+}
+
+impl Living {
+    fn at(clock: Clock) -> Self {
+        Self { clock, saw_due: false }
+    }
+
+    fn has(&mut self, entry: &Entry) -> bool {
+        let due_ms = entry.expire_at().map(Deadline::ms).filter(|at| *at <= self.clock.now_ms);
+        self.saw_due |= due_ms.is_some_and(|at| at > self.clock.applied_ms);
+        due_ms.is_none()
+    }
+
+    fn end(self, keys: &mut Keys<'_>) {
+        if self.saw_due {
+            keys.note_due();
+        }
+    }
+}
+
 /// Adds the keys of one bucket; returns the cursor of the next, 0 at the end.
-fn scan_bucket(keys: &mut Keys<'_>, cursor: u64, found: &mut Vec<Vec<u8>>) -> u64 {
-    let db = usize::from(keys.db());
-    let db = &keys.space().dbs[db];
+fn scan_bucket<'a>(db: &'a Db, cursor: u64, found: &mut Vec<&'a Entry>) -> u64 {
     let wanted = (cursor % u64::from(SLOT_COUNT)) as usize;
     let Some(slot) = db.next_occupied(wanted) else { return 0 };
     let inner = if slot == wanted { cursor >> SLOT_BITS } else { 0 };
-    let find = |entry: &Entry| found.push(entry.key().to_vec());
-    let next = db.slot(slot).map_or(0, |keys| keys.entries.scan(inner, find));
+
+    let next = db.slot(slot).map_or(0, |keys| keys.entries.scan(inner, |entry| found.push(entry)));
     if next != 0 {
         return next << SLOT_BITS | slot as u64;
     }
@@ -152,27 +175,22 @@ fn scan_bucket(keys: &mut Keys<'_>, cursor: u64, found: &mut Vec<Vec<u8>>) -> u6
 
 fn keys(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let pattern = args[1];
-    let now_ms = ctx.keys.now_ms();
-    let clock = ctx.keys.clock();
+    let mut living = Living::at(ctx.keys.clock());
     let db = usize::from(ctx.keys.db());
     let mut found: Vec<&[u8]> = Vec::new();
-    let mut due = false;
+
     let search = glob::Search::of_data();
-    for (_, entry) in ctx.keys.space().dbs[db].iter() {
-        if pattern != b"*" && !search.matches(pattern, entry.key()) {
-            continue;
-        }
-        match entry.expire_at().map(Deadline::ms) {
-            Some(at) if at <= now_ms => due |= at > clock.applied_ms,
-            _ => found.push(entry.key()),
-        }
+    for (_, keys) in ctx.keys.space().dbs[db].slots() {
+        keys.entries.for_each(|entry| {
+            if (pattern == b"*" || search.matches(pattern, entry.key())) && living.has(entry) {
+                found.push(entry.key());
+            }
+        });
     }
     end_search(&search)?;
     ctx.reply.array(found.len());
     found.iter().for_each(|key| ctx.reply.bulk(key));
-    if due {
-        ctx.keys.note_due();
-    }
+    living.end(&mut ctx.keys);
     Ok(())
 }
 

@@ -56,6 +56,7 @@ fn reply_value(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<bool, CommandError> {
 }
 
 fn mget(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
+    ctx.keys.prefetch(args[1..].iter().copied());
     ctx.reply.array(args.len() - 1);
     for key in &args[1..] {
         match ctx.keys.string(key) {
@@ -299,8 +300,8 @@ fn getex(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
 }
 
 fn mset(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
-    let (db, pairs) = (ctx.keys.db(), pairs(args, "mset")?);
-    ctx.keys.space().prefetch_keys(db, pairs.clone().map(|pair| pair[0]));
+    let pairs = pairs(args, "mset")?;
+    ctx.keys.prefetch(pairs.clone().map(|pair| pair[0]));
     for pair in pairs {
         ctx.keys.insert_string(pair[0], pair[1], NewExpiry::Never);
         ctx.keys.notify(EventClasses::STRING, "set", pair[0]);

@@ -33,7 +33,7 @@ impl Engine {
         let applied_ms = self.space.uncommitted.committed_time_ms().unwrap_or(self.time_ms);
         let clock = Clock { now_ms, applied_ms, apply: false, script: false };
         let mut version = Version { slots_epoch: self.slots_epoch(), ..Version::default() };
-        self.space.prefetch_keys(db, question.arguments.iter().copied());
+        self.space.prefetch_keys(db, question.arguments.iter().copied(), true);
         let (mut keys, mut bytes) = (self.space.keys(db, clock), 0);
         for key in &question.arguments {
             version.changes = version.changes.wrapping_add(keys.space().version(db, key));

@@ -7,7 +7,7 @@
 //! changes state, and a wrong guess costs a cache line.
 
 use crate::engine::Engine;
-use crate::store::{Keyspace, hash};
+use crate::store::{Keys, Keyspace, hash};
 use holdfast_proto::command::{self, Group, flag};
 use holdfast_proto::frame::{RECORD_HEADER_LEN, RecordHeader, RecordOp};
 use holdfast_proto::ids::WorkerId;
@@ -134,13 +134,30 @@ impl<'a> Iterator for Records<'a> {
     }
 }
 
+impl Keys<'_> {
+    #[inline]
+    pub(crate) fn prefetch<'a>(&self, keys: impl ExactSizeIterator<Item = &'a [u8]>) {
+        // A lone key is left to the lookahead.
+        if keys.len() > 1 {
+            self.space.prefetch_keys(self.db, keys, self.clock.apply);
+        }
+    }
+}
+
 impl Keyspace {
     /// Fetches the first keys of one command. Those of a longer one would have left the cache by their turn.
-    pub(crate) fn prefetch_keys<'a>(&self, db: u16, keys: impl Iterator<Item = &'a [u8]>) {
+    pub(crate) fn prefetch_keys<'a>(
+        &self,
+        db: u16,
+        keys: impl Iterator<Item = &'a [u8]>,
+        with_versions: bool,
+    ) {
         let place = |key| (Slot::of_key(key), hash::hash(self.seed(), key));
         let places: SmallVec<(Slot, u64), 32> = keys.take(KEYS_MAX).map(place).collect();
         for &(slot, hash) in &places {
-            self.prefetch_version(db, hash);
+            if with_versions {
+                self.prefetch_version(db, hash);
+            }
             self.prefetch_pointer(db, slot);
         }
         places.iter().for_each(|&(slot, _)| self.prefetch_slot(db, slot));

@@ -5,7 +5,7 @@
 //! mode it is only treated as missing.
 //!
 //! A key and its value are one `entry` in a `table` of its slot. `versions` and `watches` serve WATCH; `expire`, `fields` and
-//! `evict` find what a primary is to delete.
+//! `evict` find what a primary is to delete, and `garbage` frees what is large.
 
 pub(crate) mod abbreviation;
 mod by_slot;
@@ -13,6 +13,7 @@ pub(crate) mod entry;
 pub(crate) mod evict;
 pub(crate) mod expire;
 mod fields;
+mod garbage;
 pub(crate) mod hash;
 pub(crate) mod lookahead;
 mod lookups;
@@ -85,8 +86,7 @@ pub(crate) struct Keyspace {
     pub(crate) waiters: Waiters,
     /// Scripts, functions and what runs them.
     pub(crate) scripting: Scripting,
-    /// Databases that were flushed and are freed a slot at a time ([`Keyspace::collect_garbage`]).
-    garbage: Vec<Db>,
+    garbage: garbage::Garbage,
     /// How this replica keeps track of keys' use; not replicated.
     pub(crate) eviction: EvictionConfig,
     /// Looking a key up is no use of it: the client of the present command wants it so.
@@ -171,7 +171,7 @@ impl Keyspace {
             undo: None,
             waiters: Waiters::default(),
             scripting: Scripting::default(),
-            garbage: Vec::new(),
+            garbage: Default::default(),
             eviction: EvictionConfig::default(),
             no_touch: false,
             for_valkey: false,
@@ -221,7 +221,8 @@ impl Keyspace {
 
     /// One more command of a script or transaction has ended.
     #[inline]
-    pub(crate) fn note_progress(&self) {
+    pub(crate) fn note_progress(&mut self) {
+        self.free_garbage_for_growth();
         if let Some(busy) = &self.scripting.busy {
             busy.note_progress();
         }
@@ -336,7 +337,7 @@ impl Keyspace {
     /// No event tells of a move. But a watch must not hold for a key that was away and came back.
     fn vacate(&mut self, db: u16, key: &[u8]) -> (usize, u64) {
         let (slot, hash) = (Slot::of_key(key).index(), hash::hash(self.seed, key));
-        self.remove_entry(db, slot, hash, key);
+        self.delete_entry(db, slot, hash, key);
         self.count_change(db, hash);
         (slot, hash)
     }
@@ -385,6 +386,12 @@ impl Keyspace {
         db.keys += 1;
         db.note_expiry(slot, expire_at);
         db.occupied[slot / 64] |= 1 << (slot % 64);
+    }
+
+    #[inline]
+    pub(crate) fn delete_entry(&mut self, db: u16, slot: usize, hash: u64, key: &[u8]) {
+        let entry = self.remove_entry(db, slot, hash, key);
+        self.discard(entry);
     }
 
     /// Takes an entry out.
@@ -513,39 +520,8 @@ impl Keyspace {
             Some(checkpoint) => checkpoint.detach(db, data),
             None => Some(data),
         };
-        self.garbage.extend(data.filter(|data| data.keys > 0));
-        // Whoever fills and flushes faster than this is collected pays for it.
-        if self.garbage.len() > self.dbs.len() {
-            self.garbage.remove(0);
-        }
-    }
-
-    pub(crate) fn has_garbage(&self) -> bool {
-        !self.garbage.is_empty()
-    }
-
-    /// Of flushed databases, until the last of each is freed.
-    pub(crate) fn garbage_memory(&self) -> usize {
-        let detached = self.checkpoint.iter().flat_map(|checkpoint| checkpoint.detached());
-        self.garbage.iter().chain(detached).map(|db| db.memory).sum()
-    }
-
-    /// Frees about so many bytes of flushed databases, taking all slots of each to be alike.
-    pub(crate) fn collect_garbage_for(&mut self, mut bytes: usize) {
-        while let Some(db) = self.garbage.last().filter(|_| bytes > 0) {
-            bytes = bytes.saturating_sub(db.memory.div_ceil(usize::from(SLOT_COUNT)));
-            self.collect_garbage(1);
-        }
-    }
-
-    /// Frees up to `slots` slots of flushed databases.
-    pub(crate) fn collect_garbage(&mut self, slots: usize) {
-        for _ in 0..slots {
-            let Some(db) = self.garbage.last_mut() else { return };
-            match db.next_occupied(0) {
-                Some(slot) => db.drop_slot(slot),
-                None => drop(self.garbage.pop()),
-            }
+        if let Some(data) = data {
+            self.discard_database(data);
         }
     }
 

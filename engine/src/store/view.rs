@@ -142,7 +142,7 @@ impl Keys<'_> {
 
     fn expired(&mut self, slot: usize, hash: u64, key: &[u8], at: u64) {
         if self.clock.apply {
-            self.space.remove_entry(self.db, slot, hash, key);
+            self.space.delete_entry(self.db, slot, hash, key);
             self.space.signal(self.db, hash, key);
             self.space.stats.expired += 1;
             self.notify(EventClasses::EXPIRED, "expired", key);
@@ -240,7 +240,7 @@ impl Keys<'_> {
         self.space.signal(self.db, hash, key);
         let Some(entry) = self.space.entry_mut(self.db, slot, hash, key) else { return false };
         if entry.value().aggregate_len() == Some(0) {
-            self.space.remove_entry(self.db, slot, hash, key);
+            self.space.delete_entry(self.db, slot, hash, key);
             return true;
         }
         if entry.is_accounted() {
@@ -374,7 +374,7 @@ impl Keys<'_> {
             return;
         }
         let access = entry.access().touched((now_ms / 1000) as u32, &config, random);
-        self.space.remove_entry(self.db, slot, hash, key);
+        self.space.delete_entry(self.db, slot, hash, key);
         let mut entry = Entry::new_string(key, bytes, expire_at);
         entry.set_access(access);
         self.insert_new_hashed(slot, hash, entry);
@@ -458,7 +458,10 @@ impl Keys<'_> {
 
     /// Deletes a key; `true` if it was there. Signals the modification.
     pub(crate) fn remove(&mut self, key: &[u8]) -> bool {
-        self.take(key).is_some()
+        let entry = self.take_entry(key);
+        let was_there = entry.is_some();
+        self.space.discard(entry);
+        was_there
     }
 
     /// [`Keys::remove`], and the event `del` of it.
@@ -472,12 +475,17 @@ impl Keys<'_> {
 
     /// Takes a key out: its value and expiry. Signals the modification.
     pub(crate) fn take(&mut self, key: &[u8]) -> Option<(Value, Option<Deadline>)> {
+        let entry = self.take_entry(key)?;
+        let expire_at = entry.expire_at();
+        Some((entry.into_value(), expire_at))
+    }
+
+    fn take_entry(&mut self, key: &[u8]) -> Option<Entry> {
         self.find(key)?;
         let (slot, hash) = self.place(key);
         let entry = self.space.remove_entry(self.db, slot, hash, key)?;
         self.space.signal(self.db, hash, key);
-        let expire_at = entry.expire_at();
-        Some((entry.into_value(), expire_at))
+        Some(entry)
     }
 
     /// Sets or removes the expiry of a key; `false` if there is no such key. Signals the
@@ -513,7 +521,9 @@ impl Keys<'_> {
         let (slot, hash) = self.place(key);
         let old = self.space.remove_entry(self.db, slot, hash, key);
         let now_s = (self.clock.now_ms / 1000) as u32;
-        old.map_or_else(|| Access::NEW.at(now_s), |entry| entry.access())
+        let access = old.as_ref().map_or_else(|| Access::NEW.at(now_s), Entry::access);
+        self.space.discard(old);
+        access
     }
 
     fn insert_new(&mut self, entry: Entry) {

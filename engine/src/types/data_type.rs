@@ -95,6 +95,11 @@ pub(crate) trait DataType {
     /// Gives it the smallest encoding that its content and the limits allow.
     fn defragment(&mut self, _limits: &EngineLimits) {}
 
+    /// Frees the elements of part `at` of a table, which is only dropped afterwards. Returns the next part; `None` at the end.
+    fn free_part(&mut self, _at: usize) -> Option<usize> {
+        None
+    }
+
     /// The type byte under which it is written.
     fn rdb_kind(&self) -> u8;
 

@@ -206,6 +206,13 @@ impl ValueMut<'_> {
         with_type_mut!(self, it => it.defragment(limits));
     }
 
+    /// See [`DataType::free_part`].
+    pub(crate) fn free_part(self, at: usize) -> Option<usize> {
+        let mut next = None;
+        with_type_mut!(self, it => next = it.free_part(at));
+        next
+    }
+
     /// See [`DataType::shift_times`].
     pub(crate) fn shift_times(self, by_ms: i64) {
         with_type_mut!(self, it => it.shift_times(by_ms));

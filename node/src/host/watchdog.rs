@@ -76,7 +76,7 @@ impl Watchdog {
 }
 
 fn allowed(shared: &ShardShared) -> Duration {
-    // A flushed value is freed in one go.
+    // What was deleted may be freed in one go.
     let uncounted = shared.data.uncounted_memory.load(Ordering::Relaxed);
     let bytes = shared.data.used_bytes() + uncounted;
     let input_bytes =

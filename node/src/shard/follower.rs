@@ -52,7 +52,7 @@ impl Executor {
             if alone.is_none() && self.memory.replays_alone(&entry, &self.engine) {
                 alone = Some(holdfast_platform::sync::lock(&REPLAY));
             }
-            let used_before = self.engine.has_garbage().then(|| self.engine.memory_used());
+
             self.pipeline.recovery = entry.recovery;
             if !self.take_own_entry(&entry) && !self.apply_guarded(&entry) {
                 return;
@@ -60,10 +60,7 @@ impl Executor {
 
             self.applied = entry.index;
             self.install_patch_if_due();
-            // A replay has few turns: it would hold what was flushed, and all that has taken its place.
-            if let Some(before) = used_before {
-                self.engine.collect_garbage_for(self.engine.memory_used().saturating_sub(before));
-            }
+
             // A replay may fill or fragment the memory within one turn.
             if entries.len() > 0 {
                 self.publish_memory();
@@ -78,7 +75,7 @@ impl Executor {
         }
         if let Some(_alone) = alone {
             // What these entries have deleted is free before the next shard begins.
-            self.engine.collect_garbage_for(usize::MAX);
+            self.engine.collect_all_garbage();
         }
         self.checkpoint.replay += clock::since(begun);
         self.look_for_passed_excess();

@@ -47,7 +47,7 @@ union Cell<E> {
     next: *mut Bucket<E>,
 }
 
-/// Those of the array begin with a cache line. Chained ones lie anywhere: the gaps that the allocator leaves to align
+/// Those of an array of several begin with a cache line. Chained ones lie anywhere: the gaps that the allocator leaves to align
 /// them are too small for anything else, and take more than the buckets do.
 #[repr(C)]
 struct Bucket<E> {
@@ -216,6 +216,19 @@ impl<E: Keyed> Table<E> {
         if self.is_empty() && self.tables[0].array.is_null() && additional > 0 {
             self.tables[0] = Buckets::with_bits(bits_for(additional));
         }
+    }
+
+    /// Takes out the entries of some buckets, from `at` on, of a table that is only dropped afterwards. Returns the next
+    /// `at`, or `None` once it is empty.
+    pub(crate) fn drain_part(&mut self, at: usize, mut take: impl FnMut(E)) -> Option<usize> {
+        const BUCKETS: usize = 128;
+        for table in &mut self.tables {
+            for index in at..table.count().min(at + BUCKETS) {
+                // SAFETY: the index is below the count.
+                self.chained -= unsafe { table.drain(index, &mut take) };
+            }
+        }
+        (!self.is_empty()).then_some(at + BUCKETS)
     }
 
     pub(crate) fn iter(&self) -> Iter<'_, E> {
@@ -504,7 +517,9 @@ impl<E> Buckets<E> {
 
     fn layout(bits: u8) -> Layout {
         let array = Layout::array::<Bucket<E>>(1 << bits);
-        array.and_then(|array| array.align_to(64)).expect("a table fits the address space")
+        // To align an allocation costs more than a command, and a slot or a queue may get and lose its only bucket with each.
+        let align = if bits == 0 { 1 } else { 64 };
+        array.and_then(|array| array.align_to(align)).expect("a table fits the address space")
     }
 
     fn count(&self) -> usize {
@@ -645,7 +660,9 @@ impl<E: Keyed> Buckets<E> {
 
 impl<E> Drop for Buckets<E> {
     fn drop(&mut self) {
-        for index in 0..self.count() {
+        // An empty one has no chains.
+        let count = if self.used == 0 { 0 } else { self.count() };
+        for index in 0..count {
             // SAFETY: `index` is in range, and the table is never used again.
             unsafe { self.drain(index, drop) };
         }

@@ -92,6 +92,11 @@ impl DataType for Hash {
         *self = self.made_anew(limits);
     }
 
+    fn free_part(&mut self, at: usize) -> Option<usize> {
+        let Repr::Table(elements) = &mut self.0 else { return None };
+        elements.table.drain_part(at, drop)
+    }
+
     fn rdb_kind(&self) -> u8 {
         match self.as_packed() {
             _ if self.is_dated() => kind::HASH_METADATA,

@@ -75,6 +75,11 @@ impl DataType for Set {
         *self = self.made_anew(limits);
     }
 
+    fn free_part(&mut self, at: usize) -> Option<usize> {
+        let Repr::Table(elements) = &mut self.0 else { return None };
+        elements.table.drain_part(at, drop)
+    }
+
     fn rdb_kind(&self) -> u8 {
         // The packed form came with version 11.
         if self.as_ints().is_some() { kind::SET_INTSET } else { kind::SET }

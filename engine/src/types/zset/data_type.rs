@@ -77,6 +77,11 @@ impl DataType for ZSet {
         *self = self.made_anew(limits);
     }
 
+    fn free_part(&mut self, at: usize) -> Option<usize> {
+        let Repr::Big(elements) = &mut self.0 else { return None };
+        elements.table.drain_part(at, drop)
+    }
+
     fn rdb_kind(&self) -> u8 {
         if self.as_packed().is_some() { kind::ZSET_LISTPACK } else { kind::ZSET_2 }
     }

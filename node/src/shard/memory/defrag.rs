@@ -97,6 +97,10 @@ impl Executor {
     /// Between two entries, and at the end of a turn; only on the executor's own thread.
     #[inline]
     pub(in crate::shard) fn look_at_waste(&mut self) {
+        // Half freed, it would look like holes; and other shards may need the room.
+        if self.engine.has_garbage() && memory::nearness().is_some() {
+            self.engine.collect_all_garbage();
+        }
         let now = Footprint { growth: self.engine.growth(), used: self.shared.data.used_bytes() };
         if self.memory.defrag.packing.look(now, self.node.memory_bytes) {
             self.memory.defrag.density.note(data_bytes(&self.engine), self.memory.limit.max());
