@@ -289,7 +289,7 @@ impl LogQueue {
 
 impl LogWriter {
     /// Starts the threads. `on_persisted` is called on the writer thread with (shard, number) of
-    /// the last write of each shard that is done; it should only pass that on.
+    /// the last write of each shard that is done; it must not wait for the log.
     /// A failed write or sync ends the process.
     pub fn start(
         store: Box<dyn LogStore>,

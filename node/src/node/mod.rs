@@ -11,7 +11,7 @@ use crate::config::{Config, sync_policy};
 use crate::host::RETAKE_TIMEOUT;
 use crate::host::age::{self, Age};
 use crate::shared::cluster_clock::ClusterClock;
-use crate::shared::loops::Loops;
+use crate::shared::loops::{Loops, Told};
 use crate::shared::messages::{ShardHandle, ToConsensus, ToExecutor};
 use crate::shared::{NodeShared, Registry};
 use crate::storage::data_dir::DataDir;
@@ -247,9 +247,11 @@ fn open_log(
     let stored = damaged::stored_replicas(&mut store).context("read the log")?;
     let consensus = consensus.clone();
     let on_persisted = move |written: &[(ShardId, u64)]| {
+        let mut told = Told::default();
         for &(shard, number) in written {
-            consensus.send(ToConsensus::Persisted { shard, number });
+            consensus.send_quietly(ToConsensus::Persisted { shard, number }, &mut told);
         }
+        consensus.help(told);
     };
     let config = LogWriterConfig::new(policy);
     let store = side.noting_votes(store);

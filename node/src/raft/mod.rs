@@ -186,7 +186,7 @@ impl Turn for ConsensusLoop {
     type Input = ToConsensus;
 
     fn deadline(&self) -> Instant {
-        let Some(wake) = self.groups.values().filter_map(Group::wake_at).min() else {
+        let Some(wake) = self.groups.values().filter_map(|group| group.due_at).min() else {
             return self.ticks.due();
         };
         let wait = wake.saturating_sub(clock::monotonic());
@@ -215,7 +215,9 @@ impl Turn for ConsensusLoop {
                 group.tick(now, &self.shell, &self.retired);
                 (1..ticks).for_each(|_| group.replica.make_up_tick(now));
             }
-            group.go_on(now, &mut self.shell, &mut self.outputs);
+            if ticks > 0 || group.is_due(now) {
+                group.go_on(now, &mut self.shell, &mut self.outputs);
+            }
         }
         self.flush(now);
         self.shell.let_executors_run();
@@ -252,7 +254,7 @@ impl ConsensusLoop {
 
     fn handle(&mut self, now: Duration, input: ToConsensus) {
         match input {
-            ToConsensus::Writes(chunk) => match self.groups.get_mut(&chunk.shard) {
+            ToConsensus::Writes(chunk) => match touch(&mut self.groups, chunk.shard) {
                 Some(group) => group.take_writes(&mut self.shell, chunk),
                 None => group::refuse_chunk(&mut self.shell.replies, &chunk),
             },
@@ -271,7 +273,7 @@ impl ConsensusLoop {
             ToConsensus::ReadIndex { shard, token } => {
                 self.with(shard, |group, _| group.replica.request_read(now, token));
             }
-            ToConsensus::Progress { shard, question } => match self.groups.get_mut(&shard) {
+            ToConsensus::Progress { shard, question } => match touch(&mut self.groups, shard) {
                 Some(group) => group.answer_progress(now, &mut self.shell, question),
                 None => {
                     let replies = &mut self.shell.replies;
@@ -320,7 +322,7 @@ impl ConsensusLoop {
             ToConsensus::FetchFailed { shard, index } => {
                 self.with(shard, |group, _| group.replica.install_failed(now, index));
             }
-            ToConsensus::Order { shard, order, asker } => match self.groups.get_mut(&shard) {
+            ToConsensus::Order { shard, order, asker } => match touch(&mut self.groups, shard) {
                 Some(group) => group.order(now, &self.shell, order, asker),
                 // The asker may have given up.
                 None => drop(asker.send(None)),
@@ -330,12 +332,13 @@ impl ConsensusLoop {
     }
 
     fn with(&mut self, shard: ShardId, act: impl FnOnce(&mut Group, &mut Shell)) {
-        if let Some(group) = self.groups.get_mut(&shard) {
+        if let Some(group) = touch(&mut self.groups, shard) {
             act(group, &mut self.shell);
         }
     }
 
     fn take_topology(&mut self, now: Duration, topology: &v1::Topology) {
+        self.groups.values_mut().for_each(Group::touch);
         if let Some(spec) = &topology.spec {
             self.groups.values_mut().for_each(|g| g.follow_persistence(spec.persistence()));
         }
@@ -355,6 +358,13 @@ impl ConsensusLoop {
         let level = u16::try_from(topology.level).unwrap_or(u16::MAX);
         self.shell.level = level.min(self.shell.node.level).max(EXECUTE_FIRST);
     }
+}
+
+/// A group that is about to be told something, and goes on at the end of this turn.
+fn touch(groups: &mut BTreeMap<ShardId, Group>, shard: ShardId) -> Option<&mut Group> {
+    let group = groups.get_mut(&shard)?;
+    group.touch();
+    Some(group)
 }
 
 /// What the transport tells goes to the consensus loop.

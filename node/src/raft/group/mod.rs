@@ -128,6 +128,8 @@ pub(crate) struct Group {
     /// Members that are given up, whose votes this one has, and what they would say.
     absent: Vec<RaftId>,
     answers: Vec<v1::RaftMessage>,
+    /// When it is to go on before the next tick. A turn costs the other groups of its loop nothing.
+    pub(super) due_at: Option<Duration>,
 }
 
 impl Group {
@@ -172,6 +174,7 @@ impl Group {
             index_share: IndexShare::default(),
             absent: Vec::new(),
             answers: Vec::new(),
+            due_at: Some(Duration::ZERO),
         }
     }
 
@@ -453,6 +456,7 @@ impl Group {
         if !self.awaited.is_empty() {
             self.end_changes();
         }
+        self.due_at = self.wake_at();
     }
 
     fn propose(&mut self, now: Duration, shell: &mut Shell) {
@@ -478,8 +482,16 @@ impl Group {
             && (!self.leads || self.ticks_without_reads >= LEASE_TICKS)
     }
 
+    pub(super) fn touch(&mut self) {
+        self.due_at = Some(Duration::ZERO);
+    }
+
+    pub(super) fn is_due(&self, now: Duration) -> bool {
+        self.due_at.is_some_and(|at| at <= now)
+    }
+
     /// When this group wants another turn, if nothing else happens.
-    pub(crate) fn wake_at(&self) -> Option<Duration> {
+    fn wake_at(&self) -> Option<Duration> {
         let gathered = self.gather_until.filter(|_| self.serves && !self.pending.is_empty());
         [gathered, self.pacing.wake_at(), self.replica.lease_renewal_at()]
             .into_iter()

@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 const PERIOD: Duration = Duration::from_secs(1);
-/// After an audit that has met long elements the next one waits so many times as long, up to [`PAUSE_MAX`].
+/// The next audit waits so many times as long as the last one took, for each shard of the node, up to [`PAUSE_MAX`].
 const PAUSE_FACTOR: u32 = 100;
 const PAUSE_MAX: Duration = Duration::from_secs(600);
 /// Looked at by one audit: half a millisecond.
@@ -39,7 +39,10 @@ impl Audits {
 
         let first = self.next == AuditPosition::default();
         let changed = writes > self.began_at + self.own;
-        let due = self.last.is_none_or(|last| clock::since(last) >= pause_after(self.took));
+        let pause = || pause_after(self.took * node.shards.all().len() as u32);
+        let due = self
+            .last
+            .is_none_or(|last| clock::since(last) >= PERIOD && clock::since(last) >= pause());
         if self.given_up || !due || (first && !changed) || !may_propose(self.proposed) {
             return;
         }
