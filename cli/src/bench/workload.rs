@@ -43,7 +43,7 @@ enum Distribution {
 /// A connection's own state of choices.
 pub(crate) struct Chooser {
     rng: Rng,
-    /// Of sequential keys, of which each connection takes its share.
+    /// The next sequential key. Connections step by their count, so that together they visit each key once.
     next: u64,
     connections: u64,
 }

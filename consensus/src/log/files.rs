@@ -22,7 +22,7 @@ type Writer = <DefaultFileSystem as FileSystem>::Writer;
 /// The extension of files that entries are appended to.
 pub(super) const APPENDED: &str = "raftlog";
 
-/// New room is filled with zeros if the last had a sync for each so many bytes.
+/// Preallocated space is zero-filled if the log was synced at least once per this many bytes since the last allocation.
 static ZEROS: [u8; 32 << 10] = [0; _];
 /// What raft-engine allocates at a time. It asks for more only to write it at once.
 const ZEROED_BYTES_MAX: usize = 2 << 20;

@@ -30,7 +30,7 @@ pub(super) struct OpenFile {
     file: Mutex<Arc<File>>,
     /// See [`identity`]; `None`: it is not known.
     identity: Mutex<Option<(u64, u64)>>,
-    /// Since room was last allocated in it.
+    /// How often it was synced since space was last preallocated in it.
     pub(super) syncs: AtomicU32,
 }
 

@@ -136,7 +136,7 @@ fn scan(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     options.end()
 }
 
-/// Tells the keys that have not expired, of those that were found without a lookup.
+/// Filters expired keys out of a scan, and notes those whose expiry the log has not reached yet.
 struct Living {
     clock: Clock,
     saw_due: bool,

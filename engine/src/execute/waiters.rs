@@ -186,7 +186,7 @@ impl Engine {
     ) {
         let (mut kind, mut looked_at, mut promised) = (None, None, 0);
         let has_group_readers = self.space.waiters.has_group_readers(place);
-        // Mostly the first of thousands takes all that there is, so they are fetched in growing portions.
+        // A push usually serves one of thousands of waiters, so they are fetched in doubling portions.
         let (mut orders, mut from, mut count) = (Vec::new().into_iter(), 0, 1);
         while let Some(order) = orders.next().or_else(|| {
             count *= 2;

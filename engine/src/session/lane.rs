@@ -32,7 +32,7 @@ pub(crate) const LOST: &[u8] =
 pub(crate) enum Kept {
     Ok,
     Int(i64),
-    /// So many bytes of an encoded reply, such as a null or a score.
+    /// A short encoded reply, such as a null or a score: its length, then its bytes.
     Inline(u8, [u8; INLINE_BYTES]),
     /// Any other reply, encoded. (Doubly boxed: lanes have many of these and most are `Ok`.)
     Bytes(Box<Payload>),

@@ -51,7 +51,7 @@ impl<K> Way<K> for usize {
     }
 }
 
-/// Behind the keys for which this holds, or for a removal at the last of them. It needs no count of any node.
+/// By a predicate, as in `partition_point`: an insertion goes behind the last key that matches, a removal takes that key.
 struct Behind<F>(F);
 
 impl<K, F: FnMut(&K) -> bool> Way<K> for Behind<F> {

@@ -508,7 +508,7 @@ impl WorkerCore {
         self.clients.output(key)
     }
 
-    /// Whether that is better written with the next reply, for which the client will be marked.
+    /// Whether a client's output is to wait for the reply to its `EXEC`. The client is marked dirty when that comes.
     pub fn is_client_output_held(&mut self, key: ClientKey) -> bool {
         self.clients.of_generation(key.index, key.generation).is_some_and(|it| it.is_output_held())
     }

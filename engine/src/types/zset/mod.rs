@@ -411,7 +411,7 @@ impl Big {
         Inserted::Moved
     }
 
-    /// To the table only.
+    /// Adds a member to the table. The caller puts its place into the order.
     fn add(&mut self, hash: u64, member: &[u8], score: f64) -> Place {
         let element = Scored::new(member, score);
         let place = Place { score, element: element.pointer() };

@@ -128,7 +128,7 @@ pub(crate) struct Group {
     /// Members that are given up, whose votes this one has, and what they would say.
     absent: Vec<RaftId>,
     answers: Vec<v1::RaftMessage>,
-    /// When it is to go on before the next tick. A turn costs the other groups of its loop nothing.
+    /// When [`Self::go_on`] is next due. Between ticks the loop skips the groups that are not due.
     pub(super) due_at: Option<Duration>,
 }
 

@@ -97,7 +97,7 @@ impl Executor {
     /// Between two entries, and at the end of a turn; only on the executor's own thread.
     #[inline]
     pub(in crate::shard) fn look_at_waste(&mut self) {
-        // Half freed, it would look like holes; and other shards may need the room.
+        // Near the memory limit, half-freed values would count as fragmentation, and other shards may need the room.
         if self.engine.has_garbage() && memory::nearness().is_some() {
             self.engine.collect_all_garbage();
         }

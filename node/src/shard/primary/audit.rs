@@ -1,4 +1,4 @@
-//! The comparison of replicas while they work. The primary puts an audit into the log each second, as long as
+//! The comparison of replicas while they work. The primary puts an audit into the log at most once a second, as long as
 //! something changed since the last time round; every replica publishes the digest, its heartbeats carry it to the
 //! sentinels, and they compare.
 

@@ -161,7 +161,7 @@ pub(crate) struct Client {
     pub(super) trailers: Vec<(u32, BytesMut)>,
     /// Number of the last item that became ready before its turn; meaningless if it is gone.
     pub(super) last_ready: u32,
-    /// The reply for which the output waits, and its length.
+    /// The number of the `EXEC` reply that the output waits for, and the output's length then.
     pub(super) held_output: Option<(u32, u32)>,
     pub(crate) authenticated: bool,
     /// Whose rights it has.

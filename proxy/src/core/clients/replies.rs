@@ -51,15 +51,15 @@ impl Client {
         number
     }
 
-    /// Lets the output wait for a reply that is next, if it has at most `bytes_max`, which are of no use without that. One
-    /// write costs both sides half as much as two.
+    /// Holds a transaction's `+OK` and `+QUEUED`, which take `bytes_max`, until the reply to its `EXEC`, so that one write
+    /// sends all. Nothing is held if the output has more than those, or an earlier reply is outstanding.
     pub(crate) fn hold_output_for(&mut self, reply: u32, bytes_max: usize) {
         let len = self.output.len();
         self.held_output =
             (self.is_first_reply(reply) && len <= bytes_max).then_some((reply, len as u32));
     }
 
-    /// Not any more once something else has been added.
+    /// The hold ends as soon as anything is added to the output.
     pub(crate) fn is_output_held(&self) -> bool {
         self.held_output == Some((self.first_reply, self.output.len() as u32))
             && !self.replies.is_empty()
