@@ -5,7 +5,7 @@ use super::*;
 use std::assert_matches;
 use std::collections::VecDeque;
 use std::net::SocketAddr;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -22,40 +22,54 @@ struct Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
+        if std::thread::panicking() {
+            eprintln!(
+                "the server's exit: {:?}\n{}",
+                self.child.try_wait(),
+                output_in(&self.folder)
+            );
+        }
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
+fn output_in(folder: &tempfile::TempDir) -> String {
+    std::fs::read_to_string(folder.path().join("output")).unwrap()
+}
+
 impl Server {
-    /// `options` name the port and a folder as `PORT` and `FOLDER`.
+    /// It runs in a folder of its own. `options` have it choose its port: one that is free now may not be when it has started.
     fn start(program: &str, options: &[&str], key: &'static str) -> Option<Self> {
-        let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let address = free.local_addr().unwrap();
-        drop(free);
         let folder = tempfile::tempdir().unwrap();
-        let (port, path) = (address.port().to_string(), folder.path().to_str().unwrap());
-        let options = options.iter().map(|word| match *word {
-            "PORT" => &port,
-            "FOLDER" => path,
-            word => word,
-        });
+        let output = std::fs::File::create(folder.path().join("output")).unwrap();
         let mut command = Command::new(program);
-        let child = command.args(options).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
-        let Ok(child) = child else {
+        command
+            .args(options)
+            .current_dir(&folder)
+            .stdout(output.try_clone().unwrap())
+            .stderr(output);
+        let Ok(child) = command.spawn() else {
             eprintln!("skipped: {program} is not installed");
             return None;
         };
+        let mut server = Self { child, address: ([127, 0, 0, 1], 0).into(), key, folder };
         let deadline = Instant::now() + Duration::from_secs(120);
-        while std::net::TcpStream::connect(address).is_err() {
-            assert!(Instant::now() < deadline, "{program} does not listen");
+        loop {
+            let output = output_in(&server.folder);
+            let line = output.split_once("127.0.0.1:").and_then(|(_, rest)| rest.split_once('\n'));
+            if let Some((port, _)) = line {
+                server.address.set_port(port.parse().unwrap());
+                return Some(server);
+            }
+            let runs = server.child.try_wait().unwrap().is_none();
+            assert!(runs && Instant::now() < deadline, "{program} does not listen");
             std::thread::sleep(Duration::from_millis(50));
         }
-        Some(Self { child, address, key, folder })
     }
 
     fn moto() -> Option<Self> {
-        let server = Self::start("moto_server", &["-H", "127.0.0.1", "-p", "PORT"], "any")?;
+        let server = Self::start("moto_server", &["-H", "127.0.0.1", "-p", "0"], "any")?;
         let mut stream = std::net::TcpStream::connect(server.address).unwrap();
         let request =
             b"PUT /bucket HTTP/1.1\r\nHost: s3\r\nContent-Length: 0\r\nConnection: close\r\n\r\n";
@@ -67,8 +81,7 @@ impl Server {
     }
 
     fn s3rver() -> Option<Self> {
-        let options =
-            ["-a", "127.0.0.1", "-p", "PORT", "-d", "FOLDER", "--configure-bucket", "bucket"];
+        let options = ["-a", "127.0.0.1", "-p", "0", "-d", "data", "--configure-bucket", "bucket"];
         Self::start("s3rver", &options, "S3RVER")
     }
 
