@@ -33,6 +33,8 @@ const NODE_LINK: u16 = 7000;
 const NODE_PEER: u16 = 7001;
 const NODE_HEARTBEAT: u16 = 7002;
 const NODE_CONTROL: u16 = 7003;
+/// From its start until it listens.
+const PROXY_START_MAX: Duration = Duration::from_secs(60);
 
 /// The cluster's shape.
 #[derive(Clone, Debug)]
@@ -410,7 +412,17 @@ impl Target for LocalCluster {
     }
 
     fn start(&self, name: &str) -> anyhow::Result<()> {
-        self.processes.start(name)
+        self.processes.start(name)?;
+        // Clients are refused until a proxy listens, which takes seconds on a busy machine.
+        if self.names(Role::Proxy).iter().any(|proxy| proxy == name) {
+            let (address, begun) =
+                (SocketAddr::from((self.network.addr(name), TLS)), Instant::now());
+            while TcpStream::connect_timeout(&address, Duration::from_secs(1)).is_err() {
+                anyhow::ensure!(begun.elapsed() < PROXY_START_MAX, "{name} does not listen");
+                std::thread::sleep(Duration::from_millis(20));
+            }
+        }
+        Ok(())
     }
 
     fn cut_power(&self, name: &str) -> anyhow::Result<()> {
