@@ -19,6 +19,8 @@ pub const POLL: Duration = Duration::from_millis(2);
 const BACKGROUND_POLL: Duration = Duration::from_millis(10);
 /// The part of the free memory that one class may take. Buffers are copied on their way, and data grow meanwhile.
 const BORROWED_PART: u64 = 3;
+/// Without free memory, work that is only slow must have time to end. But what waits may be what would free some.
+const PATIENCES_WITHOUT_MEMORY: u32 = 5;
 /// The part of the memory that a capped class may take, unless that depends on what is free.
 const CAPPED_PART: u64 = 16;
 
@@ -211,7 +213,8 @@ impl Account {
     }
 
     /// Reserves if there is room. An account that holds nothing may go beyond its class's allowance, or large work would
-    /// never run. So may one caller whenever nobody was admitted for `patience`, because the others may hang.
+    /// never run. So may one caller whenever nobody was admitted for `patience`, because the others may hang. If the memory
+    /// seems not to be there, it waits [`PATIENCES_WITHOUT_MEMORY`] times as long.
     pub(crate) fn try_admit(
         &self,
         bytes: u64,
@@ -221,10 +224,11 @@ impl Account {
         let Balance { pool, class, .. } = *self.0;
         let (mut admitted_at, now) = (lock(&self.0.admitted_at), clock::monotonic());
         let held = pool.reserved(class);
-        let fits_alone = || held <= pool.guaranteed(class) || held + bytes <= pool.left_to(class);
+        let is_there = || held <= pool.guaranteed(class) || held + bytes <= pool.left_to(class);
+        let has_waited = |times: u32| now >= waiting_since.max(*admitted_at) + times * patience;
         let is_admitted = held + bytes <= pool.allowance(class)
-            || (self.reserved() == 0 && fits_alone())
-            || now >= waiting_since.max(*admitted_at) + patience;
+            || (self.reserved() == 0 || has_waited(1)) && is_there()
+            || has_waited(PATIENCES_WITHOUT_MEMORY);
         is_admitted.then(|| {
             *admitted_at = now;
             self.reserve(bytes)
@@ -380,7 +384,16 @@ mod tests {
         let [executors, links] = [(); 2].map(|()| pool.account(Class::Replies));
         let first = admit(&executors, 1000);
         assert!(first.is_some() && admit(&executors, 1000).is_none());
-        assert!(executors.try_admit(1000, Duration::ZERO, Duration::ZERO).is_some());
+        let is_admitted = |bytes, patiences_waited: u32| {
+            *lock(&executors.0.admitted_at) = Duration::ZERO;
+            let patience = clock::monotonic() / patiences_waited;
+            executors.try_admit(bytes, Duration::ZERO, patience).is_some()
+        };
+        assert!(
+            is_admitted(500, 1)
+                && !is_admitted(501, 1)
+                && is_admitted(501, PATIENCES_WITHOUT_MEMORY)
+        );
         drop(first);
         let _unsent = links.reserve(600);
         assert!(admit(&executors, 1000).is_none() && admit(&executors, 900).is_some());

@@ -8,7 +8,7 @@ use crate::transient::{self, Gauge};
 use holdfast_platform::clock;
 use std::time::Duration;
 
-/// One more executor is admitted after so long, because the others may be in slow commands, or their links slow.
+/// One more executor is admitted after so long if there is memory for it, because the others may be in slow commands, or their links slow.
 const PATIENCE: Duration = Duration::from_secs(1);
 /// A batch reserves its replies from here on.
 const LONG_REPLIES_BYTES: usize = 1 << 20;

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 /// What a load may take beside its data: a copy of the scripts, or of a value.
 pub(crate) const BUFFER_BYTES: u64 = 16 << 20;
-/// A load that hangs keeps others from beginning for so long.
+/// A load that hangs keeps others from beginning for so long, and longer if memory is short.
 pub(crate) const PASSED_AFTER: Duration = Duration::from_secs(2);
 
 /// The file lies beside the replica's folder.
