@@ -29,6 +29,8 @@ pub enum Content {
     Checkpoint,
     /// Must keep up with the writes, to whose cost it adds.
     Log,
+    /// The same as it comes out of a [`log_encoder`].
+    CompressedLog,
 }
 
 impl Content {
@@ -37,9 +39,14 @@ impl Content {
     fn compression(self) -> i32 {
         match self {
             Self::Checkpoint => 1,
-            Self::Log => -3,
+            Self::Log | Self::CompressedLog => -3,
         }
     }
+}
+
+/// For a log that must be read to its end before its name is known: only its compressed form is held meanwhile.
+pub fn log_encoder() -> io::Result<zstd::Encoder<'static, Vec<u8>>> {
+    zstd::Encoder::new(Vec::new(), Content::Log.compression())
 }
 
 /// What became of an upload.
@@ -47,7 +54,7 @@ impl Content {
 pub struct Stored {
     /// Of the object.
     pub bytes: u64,
-    /// Of the object, in hexadecimal digits.
+    /// Of a checkpoint's object, in hexadecimal digits; else empty.
     pub sha256: String,
 }
 
@@ -131,7 +138,12 @@ fn seal_all(
 ) -> io::Result<Stored> {
     let mut sealed = Vec::new();
     let sealer = Sealer::new(keys.current(), name, &random::bytes::<SALT_BYTES>(), &mut sealed);
-    let sender = SealingSender { sealer, sealed, pieces, hash: Context::new(&SHA256), bytes: 0 };
+    let hash = (content == Content::Checkpoint).then(|| Context::new(&SHA256));
+    let mut sender = SealingSender { sealer, sealed, pieces, hash, bytes: 0 };
+    if content == Content::CompressedLog {
+        io::copy(&mut source, &mut sender)?;
+        return sender.finish();
+    }
     let mut encoder = zstd::Encoder::new(sender, content.compression())?;
     while io::copy(&mut (&mut source).take(STEP_BYTES), &mut encoder)? > 0 {
         if content == Content::Checkpoint {
@@ -146,7 +158,7 @@ struct SealingSender {
     sealer: Sealer,
     sealed: Vec<u8>,
     pieces: mpsc::Sender<Bytes>,
-    hash: Context,
+    hash: Option<Context>,
     bytes: u64,
 }
 
@@ -156,7 +168,7 @@ impl SealingSender {
             return Ok(());
         }
         let piece = Bytes::from(std::mem::take(&mut self.sealed));
-        self.hash.update(&piece);
+        self.hash.iter_mut().for_each(|hash| hash.update(&piece));
         self.bytes += piece.len() as u64;
         self.pieces.blocking_send(piece).map_err(|_| io::ErrorKind::BrokenPipe.into())
     }
@@ -165,10 +177,10 @@ impl SealingSender {
         let sealer = self.sealer;
         sealer.finish(&mut self.sealed);
         let piece = Bytes::from(self.sealed);
-        self.hash.update(&piece);
+        self.hash.iter_mut().for_each(|hash| hash.update(&piece));
         let stored = Stored {
             bytes: self.bytes + piece.len() as u64,
-            sha256: hex::encode(self.hash.finish()),
+            sha256: self.hash.map_or_default(|hash| hex::encode(hash.finish())),
         };
         self.pieces.blocking_send(piece).map_err(|_| io::ErrorKind::BrokenPipe)?;
         Ok(stored)

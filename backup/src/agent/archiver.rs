@@ -16,7 +16,7 @@ use holdfast_platform::sync::lock;
 use holdfast_proto::frame::{BatchHeader, sets_aside};
 use holdfast_proto::ids::{LogIndex, ShardId, Term};
 use holdfast_proto::v1;
-use std::io::Cursor;
+use std::io::{Cursor, Write};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -29,6 +29,9 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 const LOOK_EVERY: Duration = Duration::from_millis(10);
 
 type Place = (LogIndex, Term);
+
+/// Of the log so much is read at a time, which stays in the processor's cache until it is compressed.
+const STEP_BYTES: u64 = 256 << 10;
 
 /// Of a longer archive only so many of the last pieces are looked at: more than are stored between two listings.
 const LISTED_PIECES: usize = 16 * 1024;
@@ -83,9 +86,10 @@ struct Next {
 }
 
 /// A piece that is ready to be stored.
-pub struct Gathered {
-    pub piece: Piece,
-    pub content: Vec<u8>,
+struct Gathered {
+    piece: Piece,
+    /// Compressed.
+    content: Vec<u8>,
 }
 
 impl Archiver {
@@ -250,11 +254,14 @@ impl Archiver {
             let may_skip =
                 |index| replica.archive().unarchivable.swap(index, Ordering::Relaxed) == index;
             let (before, found) =
-                read_around_damage(&*reader, shard, (before, last, end), bytes, may_skip)?;
+                read_around_damage(&*reader, shard, (before, last, end), STEP_BYTES, may_skip)?;
             if found.is_empty() {
                 return Ok((reader, None));
             }
-            anyhow::Ok((reader, Some(gathered(&heading, &found, before, last, until_ms)?)))
+            let found = read_on(&*reader, shard, found, last, bytes);
+            let mut encoder = transfer::log_encoder()?;
+            let piece = write_piece(&mut encoder, &heading, found, before, last, until_ms)?;
+            anyhow::Ok((reader, Some(Gathered { piece, content: encoder.finish()? })))
         });
         gathered.await.context("read the log")?
     }
@@ -268,7 +275,7 @@ impl Archiver {
             &self.store,
             &self.keys,
             &name,
-            transfer::Content::Log,
+            transfer::Content::CompressedLog,
             len,
             content,
             Arc::default(),
@@ -424,37 +431,68 @@ fn read_term(
     Ok(found.first().map(|entry| Term(entry.term)))
 }
 
-pub fn gathered(
+/// `found` and the entries behind them, up to `last` or about so many bytes. They end before one that cannot be read, with which
+/// the next piece has to deal.
+fn read_on(
+    reader: &dyn LogReader,
+    shard: ShardId,
+    found: Vec<Entry>,
+    last: LogIndex,
+    bytes_max: u64,
+) -> impl Iterator<Item = Entry> {
+    let (mut step, mut next, mut bytes) = (found.into_iter(), LogIndex(0), 0);
+    std::iter::from_fn(move || {
+        if step.len() == 0 && next <= last && bytes + STEP_BYTES <= bytes_max {
+            let mut found = Vec::new();
+            reader.entries(shard, next, LogIndex(last.0 + 1), STEP_BYTES, &mut found).ok()?;
+            step = found.into_iter();
+        }
+        let entry = step.next()?;
+        next = LogIndex(entry.index + 1);
+        bytes += (entries::HEADER_LEN + entry.data.len()) as u64;
+        Some(entry)
+    })
+}
+
+/// Writes the entries that follow on `before` as a piece. `until_ms`: up to when the log is complete with the entry `last`.
+pub fn write_piece(
+    out: &mut impl Write,
     heading: &Heading,
-    found: &[Entry],
+    found: impl IntoIterator<Item = Entry>,
     before: Place,
     last: LogIndex,
     until_ms: u64,
-) -> anyhow::Result<Gathered> {
-    let (first, end) = found.first().zip(found.last()).context("the log has a gap")?;
-    ensure!(first.index == before.0.0 + 1, "the log begins at {} by now", first.index);
-    let with_data = || found.iter().filter(|entry| has_data(entry));
-    let moment = |entry: &Entry| {
-        let header = BatchHeader::decode(&entry.data).ok()?;
-        Some(header.time_ms.saturating_add_signed(heading.clock_ahead_ms))
-    };
-    let mut content = Vec::new();
-    heading.write(&mut content);
-    content.reserve_exact(with_data().map(|entry| entries::HEADER_LEN + entry.data.len()).sum());
-    with_data()
-        .for_each(|entry| entries::write(&mut content, entry.index, entry.term, &entry.data));
-    // More entries of the last one's moment may follow.
-    let until = || with_data().next_back().and_then(moment).map_or(0, |ms| ms.saturating_sub(1));
-    let piece = Piece {
-        first: first.index,
-        last: end.index,
+) -> anyhow::Result<Piece> {
+    let mut line = Vec::new();
+    heading.write(&mut line);
+    out.write_all(&line)?;
+    let (mut end, mut first_ms, mut last_ms, mut skips) = (before, None, None, false);
+    for entry in found {
+        ensure!(entry.index == end.0.0 + 1, "the log goes on at {} by now", entry.index);
+        end = (LogIndex(entry.index), Term(entry.term));
+        if has_data(&entry) {
+            let header = BatchHeader::decode(&entry.data).ok();
+            last_ms = header.map(|it| it.time_ms.saturating_add_signed(heading.clock_ahead_ms));
+            first_ms = first_ms.or(last_ms);
+            skips |= sets_aside(&entry.data);
+            entries::write_to(out, entry.index, entry.term, &entry.data)?;
+        }
+    }
+    ensure!(end != before, "the log has a gap");
+    Ok(Piece {
+        first: before.0.0 + 1,
+        last: end.0.0,
         before: before.1.0,
-        term: end.term,
-        from_ms: with_data().find_map(moment).unwrap_or(until_ms),
-        until_ms: if end.index == last.0 { until_ms } else { until() },
-        sets_aside: with_data().any(|entry| sets_aside(&entry.data)),
-    };
-    Ok(Gathered { piece, content })
+        term: end.1.0,
+        from_ms: first_ms.unwrap_or(until_ms),
+        // More entries of the last one's moment may follow.
+        until_ms: if end.0 == last {
+            until_ms
+        } else {
+            last_ms.map_or(0, |ms| ms.saturating_sub(1))
+        },
+        sets_aside: skips,
+    })
 }
 
 #[cfg(test)]
@@ -526,6 +564,19 @@ mod tests {
         assert_eq!(rest.unwrap(), (end, Vec::new()));
         let has_gap = |archived| follow(SHARD, &stored, &reader, Some(archived)).unwrap().1;
         assert_eq!([place(5, 3), place(5, 1)].map(has_gap), [false, true]);
+    }
+
+    #[test]
+    fn a_piece_ends_at_its_last_entry_at_its_size_or_before_damage() {
+        let end = |reader: &dyn LogReader, last, bytes| {
+            let mut found = Vec::new();
+            reader.entries(SHARD, LogIndex(2), LogIndex(4), u64::MAX, &mut found).unwrap();
+            let (last, heading) = (LogIndex(last), Heading::new(1, 16, 0, 0));
+            let found = read_on(reader, SHARD, found, last, bytes);
+            write_piece(&mut Vec::new(), &heading, found, place(1, 1), last, 0).unwrap().last
+        };
+        assert_eq!([end(&*log().1, 8, PIECE_BYTES), end(&*log().1, 8, STEP_BYTES)], [8, 3]);
+        assert_eq!(end(&Damaged(log().1, || LogError::TooLong(1 << 30)), 8, PIECE_BYTES), 3);
     }
 
     fn goes_on_behind(reader: &Damaged) {

@@ -144,8 +144,8 @@ impl Backups {
             store: config.map(|config| Arc::new(SharedStore::new(config))),
             client_ca_file: secret_file.map(|it| it.with_file_name(configuration::CLIENT_CA_FILE)),
             uploads: Mutex::default(),
-            // A piece is held as entries, as content, and in parts.
-            archiving: Admission::new(3 * crate::archive::PIECE_BYTES, Admission::PATIENCE),
+            // A piece is held twice: compressed, which at worst saves nothing, and as the parts of its upload.
+            archiving: Admission::new(2 * crate::archive::PIECE_BYTES, Admission::PATIENCE),
             uploading: Arc::new(Admission::new(UPLOAD_BYTES, Admission::PATIENCE)),
         }
     }

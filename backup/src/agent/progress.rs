@@ -68,7 +68,7 @@ impl PieceSize {
         self.0.load(Ordering::Relaxed)
     }
 
-    /// On a node with so much memory left: a piece is held three times, and a kill would not make the next one smaller.
+    /// On a node with so much memory left: a piece may be held twice, and a kill would not make the next one smaller.
     pub(super) fn within(&self, unused_bytes: Option<u64>) -> u64 {
         self.bytes().min(unused_bytes.unwrap_or(u64::MAX) / 8).max(Self::BYTES_MIN)
     }

@@ -52,10 +52,17 @@ pub const HEADER_LEN: usize = 20;
 
 /// Adds an entry to a piece.
 pub fn write(out: &mut Vec<u8>, index: u64, term: u64, data: &[u8]) {
-    out.extend(index.to_le_bytes());
-    out.extend(term.to_le_bytes());
-    out.extend((data.len() as u32).to_le_bytes());
-    out.extend(data);
+    write_to(out, index, term, data).expect("memory takes everything");
+}
+
+/// The same where writing can fail.
+pub fn write_to(out: &mut impl io::Write, index: u64, term: u64, data: &[u8]) -> io::Result<()> {
+    let mut header = [0; HEADER_LEN];
+    header[..8].copy_from_slice(&index.to_le_bytes());
+    header[8..16].copy_from_slice(&term.to_le_bytes());
+    header[16..].copy_from_slice(&(data.len() as u32).to_le_bytes());
+    out.write_all(&header)?;
+    out.write_all(data)
 }
 
 /// Reads a piece entry by entry.

@@ -3,7 +3,7 @@
 use super::SimNode;
 use crate::host::open::ReplicaDisk as _;
 use holdfast_backup::ShardPart;
-use holdfast_backup::agent::archiver::{follow, gathered, term_at};
+use holdfast_backup::agent::archiver::{follow, term_at, write_piece};
 use holdfast_backup::archive::{Heading, Piece};
 use holdfast_engine::CheckpointSummary;
 use holdfast_proto::ids::{LogIndex, ShardId, Term};
@@ -32,9 +32,10 @@ impl SimNode {
             let (mut found, first, end) =
                 (Vec::new(), LogIndex(before.0.0 + 1), LogIndex(last.0 + 1));
             reader.entries(shard, first, end, PIECE_BYTES, &mut found).ok()?;
-            let next = gathered(&heading, &found, before, last, until_ms).ok()?;
-            before = (LogIndex(next.piece.last), Term(next.piece.term));
-            pieces.push((next.piece, next.content));
+            let mut content = Vec::new();
+            let piece = write_piece(&mut content, &heading, found, before, last, until_ms).ok()?;
+            before = (LogIndex(piece.last), Term(piece.term));
+            pieces.push((piece, content));
         }
         Some(pieces)
     }
