@@ -20,7 +20,7 @@ use crate::orders::Addressee;
 use crate::shared::Sentinel;
 
 /// Between two looks at a backup under way.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const LOOK_EVERY: Duration = Duration::from_millis(25);
 /// When no node could do it; twice as long after each further failure, four times: it may have ended that node.
 const VERIFY_AGAIN_AFTER: Duration = Duration::from_secs(600);
 /// So many in a row make an event.

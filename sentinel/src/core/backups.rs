@@ -17,8 +17,10 @@ use super::metadata::backups::{BackupChange, BackupStep, Backups, EndBackup, Sto
 use super::metadata::command::RecordEvent;
 use super::view::ClusterView;
 
-/// How often a node is asked how it goes.
+/// The longest pause between two questions to a node. The pause is a sixteenth of the time that the node has worked.
 const ASK_EVERY: Duration = Duration::from_millis(300);
+/// The pause is at least so long for each shard that is being stored.
+const PAUSE_PER_SHARD: Duration = Duration::from_millis(4);
 /// After a first failure; each further one doubles it.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// Attempts, on different nodes where there are several. A store that is away for a moment is waited for
@@ -115,6 +117,8 @@ struct Attempt {
     /// An order is on its way.
     asked: bool,
     next: Duration,
+    /// When a node first said that it is under way.
+    since: Option<Duration>,
     min_index: Option<u64>,
     /// The number of the shard's recovery in which that was asked for: after a later one its log may never get so far.
     recovery: u64,
@@ -273,7 +277,7 @@ impl Conductor {
 
     /// Takes what a node said; returns what is to be recorded.
     pub fn answered(&mut self, now: Duration, order: &Order, answer: Answer) -> Option<Command> {
-        let key = order.task.key();
+        let (key, pause_min) = (order.task.key(), PAUSE_PER_SHARD * self.attempts.len() as u32);
         let attempt = self.attempts.get_mut(&key)?;
         if order.number != self.number {
             return None;
@@ -283,6 +287,8 @@ impl Conductor {
         let number = self.number;
         let step = match answer {
             Answer::UnderWay { min_index, done_bytes, total_bytes } => {
+                let worked = now.saturating_sub(*attempt.since.get_or_insert(now));
+                attempt.next = now + (worked / 16).max(pause_min).min(ASK_EVERY);
                 attempt.min_index = Some(min_index);
                 (attempt.done_bytes, attempt.total_bytes) = (done_bytes, total_bytes);
                 return None;
@@ -445,6 +451,22 @@ mod tests {
         assert_eq!(metadata.backups().under_way(), None);
         assert_eq!(metadata.backups().all()[0].error, "");
         assert!(conductor.step(ms(9000), metadata.backups(), &view).is_empty());
+    }
+
+    #[test]
+    fn a_short_backup_is_asked_about_more_often_than_a_long_one() {
+        let ((metadata, view), mut conductor) = (begun(), Conductor::default());
+        let mut asked_at = Vec::new();
+        for now in 0..20_000 {
+            for order in conductor.step(ms(now), metadata.backups(), &view) {
+                let under_way = Answer::UnderWay { min_index: 1, done_bytes: 1, total_bytes: 9 };
+                conductor.answered(ms(now), &order, under_way);
+                asked_at.push(now);
+            }
+        }
+        let pauses: Vec<_> = asked_at.windows(2).map(|two| two[1] - two[0]).collect();
+        assert!(pauses.is_sorted(), "{pauses:?}");
+        assert_eq!((pauses[0], pauses[pauses.len() - 1]), (4, 300));
     }
 
     /// Two shards whose checkpoints node 3 has stored, at the moments 10 and 20.

@@ -11,7 +11,9 @@ use holdfast_proto::v1::{Backup, BackupsReply};
 use indicatif::{HumanBytes, HumanCount};
 use std::time::{Duration, Instant};
 
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+/// Between two questions: a sixteenth of the time so far, within these bounds.
+const PAUSE_MIN: Duration = Duration::from_millis(20);
+const PAUSE_MAX: Duration = Duration::from_millis(200);
 /// The work goes on without whoever waits for it; this is only about asking.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 
@@ -53,9 +55,9 @@ pub(crate) async fn make(cluster: &ClusterArgs) -> anyhow::Result<Backup> {
     let access = cluster.access()?;
     let begun = access.begin_backup(random::number()).await?;
     let bar = progress::bytes(&begun.id, 0);
-    let (mut heard, mut told) = (Instant::now(), Vec::new());
+    let (asked, mut heard, mut told) = (Instant::now(), Instant::now(), Vec::new());
     let backup = loop {
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep((asked.elapsed() / 16).clamp(PAUSE_MIN, PAUSE_MAX)).await;
         let reply = match access.backups().await {
             Ok(reply) => reply,
             // Another sentinel takes over.
