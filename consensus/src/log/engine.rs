@@ -49,6 +49,8 @@ const SYNC_GROUP: u64 = u64::MAX;
 
 /// Writes are joined up to so many bytes of entries. raft-engine reads a block whole, whichever group asks for a part of it.
 const BLOCK_BYTES: usize = 32 << 10;
+/// The buffer of a longer block is not used again.
+const KEPT_BYTES_MAX: usize = 2 << 20;
 
 /// Entries are checked only when they are read, and Raft ends the process if it cannot have one. This file tells the
 /// next process.
@@ -114,6 +116,8 @@ impl Default for RaftEngineOptions {
 pub struct RaftEngineStore {
     /// Index and term of last entries that are too long to be read for that. Groups are loaded each time that they are archived.
     long_ends: BTreeMap<ShardId, (u64, u64)>,
+    /// Empty between writes; kept for its buffer.
+    spare: Option<LogBatch>,
     dir: PathBuf,
     engine: Arc<Engine>,
     groups: Groups,
@@ -184,6 +188,7 @@ impl RaftEngineStore {
             open,
             given_up: false,
             long_ends: BTreeMap::new(),
+            spare: None,
         })
     }
 
@@ -427,28 +432,27 @@ impl LogStore for RaftEngineStore {
 
     fn write(&mut self, batch: &[LogWrite], sync: bool) -> Result<(), LogError> {
         let sync = sync || batch.iter().any(|w| w.sync);
-        let mut out = LogBatch::with_capacity(batch.len() * 2);
-        let mut joined = 0;
+        let mut out = self.spare.take().unwrap_or_default();
+        let (mut joined, mut longest) = (0, 0);
         for write in batch {
             let bytes: usize = write.entries.iter().map(|entry| entry.data.len()).sum();
             if joined > 0 && bytes > 0 && joined + bytes > self.block_bytes() {
                 // The sync of the last one covers this: a full file is synced before the next is begun.
                 self.engine.write(&mut out, false).map_err(engine_error)?;
-                (out, joined) = (LogBatch::default(), 0);
+                joined = 0;
             }
             joined += bytes;
+            longest = longest.max(joined);
             self.add(&mut out, write)?;
             if write.reset.is_some() || !write.entries.is_empty() {
                 self.note_end(write.shard, write.entries.last());
             }
         }
-        if out.is_empty() {
-            if !sync {
-                return Ok(());
-            }
+        if out.is_empty() && sync {
             put(&mut out, SYNC_GROUP, b"s", vec![0])?;
         }
         self.engine.write(&mut out, sync).map_err(engine_error)?;
+        self.spare = (longest <= KEPT_BYTES_MAX).then_some(out);
         Ok(())
     }
 
