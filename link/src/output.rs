@@ -37,23 +37,46 @@ const ALIVE_WITHIN: Duration = Duration::from_secs(1);
 struct Output {
     /// A long answer is not copied to the end of others.
     earlier: VecDeque<Parcel>,
+    /// The sums of their lengths, and of what is unasked in them.
+    earlier_bytes: (usize, usize),
     last: Parcel,
     /// The connection, while nothing waits and the writer sleeps.
     idle: Option<Arc<WriteHalf>>,
 }
 
 impl Output {
-    fn sum(&self, bytes_of: impl Fn(&Parcel) -> usize) -> usize {
-        self.earlier.iter().chain([&self.last]).map(bytes_of).sum()
+    fn len(&self) -> usize {
+        self.earlier_bytes.0 + self.last.len()
     }
 
-    fn len(&self) -> usize {
-        self.sum(Parcel::len)
+    fn unasked_bytes(&self) -> usize {
+        self.earlier_bytes.1 + self.last.unasked_bytes()
     }
 
     fn is_too_long(&self, unasked_bytes_max: u64) -> bool {
-        self.len() > BACKLOG_BYTES_MAX
-            || (self.sum(Parcel::unasked_bytes) as u64 > unasked_bytes_max)
+        self.len() > BACKLOG_BYTES_MAX || self.unasked_bytes() as u64 > unasked_bytes_max
+    }
+
+    /// Whether a parcel is to wait by itself, and not be copied to the end of the last one. Messages gather, because the writer
+    /// tells by their sum whether it is too slow for them.
+    fn keeps_apart(&self, parcel: &Parcel) -> bool {
+        let (bytes, are_answers) =
+            (parcel.frames.len(), parcel.unasked_bytes() + self.last.unasked_bytes() == 0);
+        !self.last.is_empty()
+            && (bytes > KEPT_BYTES_MAX
+                || are_answers && self.last.frames.len() + bytes > AT_ONCE_BYTES_MAX)
+    }
+
+    fn close_last(&mut self) {
+        self.earlier_bytes = (self.len(), self.unasked_bytes());
+        self.earlier.push_back(std::mem::take(&mut self.last));
+    }
+
+    fn take_earliest(&mut self) -> Option<Parcel> {
+        let parcel = self.earlier.pop_front()?;
+        self.earlier_bytes.0 -= parcel.len();
+        self.earlier_bytes.1 -= parcel.unasked_bytes();
+        Some(parcel)
     }
 
     /// Writes as much of a parcel as the connection takes at once, and takes that off.
@@ -167,16 +190,15 @@ impl Link {
         if self.is_closed() {
             return;
         }
-        let Output { earlier, last, .. } = &mut *output;
-        let (was_empty, own_bytes) = (last.is_empty(), parcel.frames.len());
-        if own_bytes > AT_ONCE_BYTES_MAX {
+        let was_empty = output.last.is_empty();
+        if parcel.frames.len() > AT_ONCE_BYTES_MAX {
             self.is_unheard_since_long.store(true, Ordering::Relaxed);
         }
-        if !was_empty && own_bytes > KEPT_BYTES_MAX {
-            earlier.push_back(std::mem::take(last));
+        if output.keeps_apart(parcel) {
+            output.close_last();
         }
-        last.append(&self.ledger, parcel);
-        last.reserve(&self.ledger);
+        output.last.append(&self.ledger, parcel);
+        output.last.reserve(&self.ledger);
         let backlog = self.note_backlog(&output);
         let is_too_long = output.is_too_long(waiting_bytes_max());
         drop(output);
@@ -252,7 +274,7 @@ impl Link {
                 if self.is_closed() {
                     return None;
                 }
-                let taken = out.earlier.pop_front().or_else(|| {
+                let taken = out.take_earliest().or_else(|| {
                     (!out.last.is_empty()).then(|| {
                         std::mem::replace(&mut out.last, Parcel::of(std::mem::take(&mut spare)))
                     })
@@ -286,8 +308,8 @@ impl Link {
     /// Takes what has gathered, and says whether the link is closed. For a link without a connection, as in a simulation.
     pub fn try_take(&self) -> (Vec<u8>, bool) {
         let (mut out, mut taken) = (lock(&self.out), Parcel::default());
-        let last = std::mem::take(&mut out.last);
-        for mut parcel in out.earlier.drain(..).chain([last]) {
+        out.close_last();
+        while let Some(mut parcel) = out.take_earliest() {
             taken.append(&self.ledger, &mut parcel);
         }
         taken.unshare();
@@ -303,7 +325,7 @@ impl Link {
 
     /// What it has still to write that is [unasked](crate::unasked).
     pub(crate) fn unasked_backlog(&self) -> usize {
-        lock(&self.out).sum(Parcel::unasked_bytes) + self.unasked_at_writer.load(Ordering::Relaxed)
+        lock(&self.out).unasked_bytes() + self.unasked_at_writer.load(Ordering::Relaxed)
     }
 
     pub(crate) fn is_closed(&self) -> bool {
@@ -446,6 +468,24 @@ mod tests {
         push(&link, vec![3]);
         assert_eq!(link.backlog(), (8 << 20) + 11);
         assert!(link.try_take().0.is_sorted());
+    }
+
+    #[test]
+    fn answers_wait_apart_and_are_counted_but_messages_gather() {
+        let parcels = |unasked_bytes| {
+            let link = LinkTable::default().open(WorkerId(1));
+            for byte in 0..5 {
+                let mut parcel = Parcel::of(vec![byte; 100_000]);
+                let unasked = crate::unasked::Unasked { to_send: unasked_bytes, held: 0 };
+                parcel.unasked.add(&link.ledger, unasked);
+                link.push(&mut parcel, KEPT_BYTES_MAX);
+            }
+            assert_eq!((link.backlog(), link.unasked_backlog()), (500_000, 5 * unasked_bytes));
+            let count = lock(&link.out).earlier.len() + 1;
+            assert!(link.try_take().0.is_sorted() && link.backlog() == 0);
+            count
+        };
+        assert_eq!([0, 100_000].map(parcels), [5, 1]);
     }
 
     #[test]

@@ -9,7 +9,7 @@ use std::sync::Arc;
 const STAGED_BYTES: usize = 64 << 10;
 
 /// Shorter parcels are not worth a reservation.
-const RESERVED_BYTES_MIN: usize = 256 << 10;
+const RESERVED_BYTES_MIN: usize = 32 << 10;
 
 /// The frame of a message for several links.
 #[derive(Clone)]

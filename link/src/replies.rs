@@ -178,6 +178,12 @@ impl Replies {
         }
     }
 
+    /// Whether so much has gathered for a worker that its link had better begin with it.
+    #[inline]
+    pub fn has_much_for(&mut self, worker: WorkerId) -> bool {
+        self.gathered(worker).is_some_and(|out| out.parcel.frames.len() > AT_ONCE_BYTES_MAX)
+    }
+
     /// The workers with a link.
     pub fn workers(&self) -> Vec<WorkerId> {
         self.outputs.iter().map(|out| out.link.worker).collect()

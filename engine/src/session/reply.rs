@@ -11,6 +11,9 @@ pub(crate) const REPLY_BYTES_MAX: usize = FRAME_LEN_MAX - 1024;
 /// In place of such a reply.
 pub(crate) const TOO_LONG: &str = "ERR the command was executed, but its reply is too long";
 
+/// `$`, the length, and two line ends.
+const BULK_FRAMING_BYTES_MAX: usize = 25;
+
 /// Bytes of an error that are written whatever the room: a script can return one of any length.
 const ERROR_HELD: usize = 512;
 
@@ -159,6 +162,8 @@ impl<'a> Reply<'a> {
             self.skipped += bulk_len(bytes.len());
             return;
         }
+        // In one step: a buffer that a long string has just filled would be copied to make room for the line end.
+        self.out.reserve(bytes.len() + BULK_FRAMING_BYTES_MAX);
         encode::bulk(self.out, bytes);
     }
 

@@ -426,6 +426,8 @@ impl Executor {
         self.replies.hold(None);
         if self.memory.admission.end_request() {
             self.flush();
+        } else if self.replies.has_much_for(worker) {
+            self.replies.flush();
         }
         served
     }
