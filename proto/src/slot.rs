@@ -58,6 +58,10 @@ impl fmt::Display for Slot {
 /// The part of a key that is hashed: what stands between the first `{` and the next `}`, if that
 /// is not empty; otherwise the whole key.
 pub fn hash_tag(key: &[u8]) -> &[u8] {
+    // Most keys are short and have none, which this finds sooner than a call does.
+    if key.len() <= 64 && !has_brace(key) {
+        return key;
+    }
     let Some(open) = memchr::memchr(b'{', key) else { return key };
     match memchr::memchr(b'}', &key[open + 1..]) {
         Some(len) if len > 0 => &key[open + 1..open + 1 + len],
@@ -65,17 +69,28 @@ pub fn hash_tag(key: &[u8]) -> &[u8] {
     }
 }
 
+/// Looks at eight bytes at a time: subtracting one from each borrows from the top bit of those that are zero.
+#[inline]
+fn has_brace(key: &[u8]) -> bool {
+    const ONES: u64 = u64::from_le_bytes([1; 8]);
+    let Some(last) = key.last_chunk::<8>() else { return key.contains(&b'{') };
+    key.as_chunks::<8>().0.iter().chain([last]).any(|word| {
+        let others = u64::from_le_bytes(*word) ^ (ONES * u64::from(b'{'));
+        others.wrapping_sub(ONES) & !others & (ONES << 7) != 0
+    })
+}
+
 fn crc16(bytes: &[u8]) -> u16 {
     crc16_after(0, bytes)
 }
 
-/// XMODEM, four bytes at a time: byte by byte, each look-up waits for the last, and every key pays that in a proxy and in a node.
+/// XMODEM, eight bytes at a time: byte by byte, each look-up waits for the last, and every key pays that in a proxy and in a node.
 #[inline]
 fn crc16_after(crc: u16, bytes: &[u8]) -> u16 {
     /// At `[n][byte]`: the CRC of that byte with `n` zeros behind it.
-    static TABLES: [[u16; 256]; 4] = {
-        let (mut tables, mut at) = ([[0; 256]; 4], 0);
-        while at < 4 * 256 {
+    static TABLES: [[u16; 256]; 8] = {
+        let (mut tables, mut at) = ([[0; 256]; 8], 0);
+        while at < 8 * 256 {
             let (zeros, byte) = (at / 256, at % 256);
             let (mut crc, mut bits) = ((byte as u16) << 8, 8 * (zeros + 1));
             while bits > 0 {
@@ -86,7 +101,19 @@ fn crc16_after(crc: u16, bytes: &[u8]) -> u16 {
         tables
     };
     let of = |zeros: usize, byte: u8| TABLES[zeros][usize::from(byte)];
-    let (words, rest) = bytes.as_chunks::<4>();
+    let (words, rest) = bytes.as_chunks::<8>();
+    let crc = words.iter().fold(crc, |crc: u16, &[a, b, c, d, e, f, g, h]| {
+        let [high, low] = crc.to_be_bytes();
+        of(5, c)
+            ^ of(4, d)
+            ^ of(3, e)
+            ^ of(2, f)
+            ^ of(1, g)
+            ^ of(0, h)
+            ^ of(7, a ^ high)
+            ^ of(6, b ^ low)
+    });
+    let (words, rest) = rest.as_chunks::<4>();
     let crc = words.iter().fold(crc, |crc: u16, &[a, b, c, d]| {
         let [high, low] = crc.to_be_bytes();
         of(3, a ^ high) ^ of(2, b ^ low) ^ of(1, c) ^ of(0, d)
@@ -134,5 +161,10 @@ mod tests {
         assert_eq!(hash_tag(b"foo{{bar}}zap"), b"{bar");
         assert_eq!(hash_tag(b"foo{bar}{zap}"), b"bar");
         assert_eq!(hash_tag(b"foo{bar"), b"foo{bar");
+        for (before, after) in (0..70).flat_map(|before| (0..20).map(move |after| (before, after)))
+        {
+            let key = [&vec![b'z'; before][..], b"{t}", &vec![0xfb; after]].concat();
+            assert_eq!(hash_tag(&key), b"t", "{before} {after}");
+        }
     }
 }
