@@ -31,6 +31,11 @@ fn pfadd(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {
     let created = match read(ctx, key)? {
         // Each change would move all of it.
         Some(value) if hll::is_overlong(value) => return Err(Corrupted.into()),
+        // Most additions change no register. Then the key is not marked as changed either.
+        Some(value) if hll::has_all(value, &args[2..]) => {
+            ctx.reply.flag(false);
+            return Ok(());
+        }
         value => value.is_none(),
     };
     let value = ctx.keys.string_mut(key)?;

@@ -1,6 +1,7 @@
 //! The primary's side of the log: it executes requests, and makes the entry that has replicas come to the same state.
 //!
-//! A plain write goes into the entry as it came. Whatever else happened becomes [effects](crate::effects).
+//! A plain write goes into the entry as it came, or as its short reply alone if it has changed nothing. Whatever else happened
+//! becomes [effects](crate::effects).
 //! A request that was answered without being executed, such as a duplicate, is left out.
 //!
 //! In the order of a request's way: `admission` decides whether it is executed now; this file runs a command, `transaction`
@@ -8,7 +9,7 @@
 //! keys are dirty. `reads` and `snapshot_read` go past the log. `participant` and `home` are the rounds of transactions over
 //! shards, `locks` keeps other requests out of those, and `stray` finds the scripts that have to become one.
 //!
-//! This is on the path of every write: no allocation per request, and no copy of a batch of plain writes.
+//! This is on the path of every write: no allocation per request, and no copy of a batch that is logged as it came.
 
 mod admission;
 mod changes;
@@ -66,6 +67,8 @@ use std::ops::Range;
 
 /// A longer reply is not logged. A client that asks for it again after a failover is told that it was lost.
 const LOGGED_REPLY_BYTES_MAX: usize = 1 << 20;
+/// A write that has changed nothing is logged as its reply alone, if the reply has at most this many bytes.
+const VOID_REPLY_BYTES_MAX: usize = 128;
 /// A request up to this length is executed while the shard is not full, however little room its batch has.
 const SHORT_REQUEST_BYTES_MAX: usize = 64 << 10;
 /// The recorder keeps so much room for the steps of the next request.
@@ -418,7 +421,8 @@ impl Engine {
         body: &[u8],
         out: &mut Vec<u8>,
     ) -> (Logged, Option<BlockRequest>) {
-        let (mut args, mut reply) = (SmallVec::new(), Reply::new(out, place.resp3));
+        let (start, mut args) = (out.len(), SmallVec::new());
+        let mut reply = Reply::new(out, place.resp3);
         if parse_array(body, &mut args).is_err() || args.is_empty() {
             reply.error("ERR Protocol error: malformed request");
             return (Logged::AsEffects, None);
@@ -439,7 +443,11 @@ impl Engine {
             self.expect_stray(args.get(1).copied().unwrap_or_default());
         }
         let (verdict, blocked) = self.call(place, command, args, reply);
+        // Replicas need only the reply then, which spares them the work.
+        let is_void = verdict == Verdict::Unchanged
+            && out.len() - start + self.holding.skipped <= VOID_REPLY_BYTES_MAX;
         let is_plain = !command.is_scripting
+            && !is_void
             && verdict != Verdict::Refused
             && blocked.is_none()
             && self.space.recorder.steps.is_empty()

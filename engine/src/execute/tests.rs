@@ -106,3 +106,17 @@ fn without_replicas_commands_that_write_are_refused() {
     assert_eq!(exec(&["GET key", "SET key y"]), aborted);
     assert_eq!(exec(&["GET key"]), "*1\r\n$1\r\nx\r\n");
 }
+
+#[test]
+fn a_write_that_changes_nothing_is_logged_as_its_short_reply() {
+    let mut client = Client::new();
+    let mut is_logged = |command: &str| {
+        client.run(command);
+        let request = encode(command);
+        client.shard.entry.windows(request.len()).any(|bytes| bytes == request)
+    };
+    for command in ["SET lock a NX", "DEL lock", "PFADD visitors a b"] {
+        assert_eq!([(); 2].map(|()| is_logged(command)), [true, false], "{command}");
+    }
+    assert!(is_logged("SETRANGE long 1000 x") && is_logged("SET long y NX GET"));
+}

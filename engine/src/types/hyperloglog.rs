@@ -37,6 +37,9 @@ const VAL_LEN_MAX: usize = 4;
 const VAL_MAX: u8 = 32;
 const ZERO_LEN_MAX: usize = 64;
 
+/// Of one command, so many may each be looked for from the beginning of a sparse value.
+const FEW_ELEMENTS_MAX: usize = 256;
+
 /// The value's bytes do not make sense.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Corrupted;
@@ -128,6 +131,17 @@ pub(crate) fn raise_to(
     Ok(())
 }
 
+/// Whether adding these elements to a valid value surely changes nothing. False for more than [`FEW_ELEMENTS_MAX`].
+pub(crate) fn has_all(value: &[u8], elements: &[&[u8]]) -> bool {
+    let has = |(index, rank)| match is_sparse(value) {
+        true => {
+            find_run(value, &mut { Cursor::START }, index).is_ok_and(|(run, ..)| rank <= run.rank)
+        }
+        false => rank <= dense_register(&value[HEADER_LEN..], index),
+    };
+    elements.len() <= FEW_ELEMENTS_MAX && elements.iter().map(|element| place(element)).all(has)
+}
+
 /// Adds the elements of one command. Each look into a sparse value goes through it, so if they are many, what is found out is kept.
 pub(crate) struct Adder {
     /// No register is below these.
@@ -137,7 +151,7 @@ pub(crate) struct Adder {
 
 impl Adder {
     pub(crate) fn new(elements: usize, sparse_max: usize) -> Self {
-        Self { known: (elements > 256).then(Union::new), sparse_max }
+        Self { known: (elements > FEW_ELEMENTS_MAX).then(Union::new), sparse_max }
     }
 
     /// See [`add`].
@@ -261,9 +275,63 @@ struct Cursor {
 
 impl Cursor {
     const START: Self = Self { at: HEADER_LEN, first: 0 };
+    /// Bytes that are added up at a time.
+    const BLOCK: usize = 8;
+
+    /// Goes on to some opcodes before that of this register, without a branch for each: their kinds cannot be predicted.
+    fn approach(&mut self, value: &[u8], index: usize) {
+        /// By its first byte, the registers of an opcode, without those that the second byte of an XZERO adds.
+        static LENS: [u16; 256] = {
+            let (mut lens, mut byte) = ([0; 256], 0);
+            while byte < 256 {
+                lens[byte as usize] = 1 + match byte >> 6 {
+                    0 => byte,
+                    1 => (byte & 0x3f) << 8,
+                    _ => byte & 3,
+                };
+                byte += 1;
+            }
+            lens
+        };
+        let mut here = *self;
+        while let Some([block @ .., behind]) = value[here.at..].first_chunk::<{ Self::BLOCK + 1 }>()
+        {
+            let (mut first, mut is_second) = (here.first, false);
+            for &byte in block {
+                let len = LENS[usize::from(byte)];
+                first += usize::from(std::hint::select_unpredictable(is_second, byte.into(), len));
+                is_second = !is_second & (byte >> 6 == 1);
+            }
+            first += usize::from(is_second) * usize::from(*behind);
+            if first > index {
+                return;
+            }
+            *self = here;
+            here = Self { at: here.at + Self::BLOCK + usize::from(is_second), first };
+        }
+    }
 }
 
-/// Leaves the cursor where it is good for all later registers: before the opcode that comes before theirs.
+/// The run that covers a register, its place, and that of the one before it. Leaves the cursor where it is good for all later
+/// registers: before the opcode that comes before theirs.
+fn find_run(
+    value: &[u8],
+    cursor: &mut Cursor,
+    index: usize,
+) -> Result<(Run, Cursor, Option<Cursor>), Corrupted> {
+    cursor.approach(value, index);
+    let (mut here, mut previous) = (*cursor, None);
+    loop {
+        let run = value.get(here.at..).and_then(Run::at).ok_or(Corrupted)?;
+        if index < here.first + run.len {
+            return Ok((run, here, previous));
+        }
+        // Two behind, for the one before may be joined with those that follow it.
+        *cursor = previous.replace(here).unwrap_or(*cursor);
+        here = Cursor { at: here.at + run.bytes, first: here.first + run.len };
+    }
+}
+
 fn raise_sparse(
     value: &mut Vec<u8>,
     cursor: &mut Cursor,
@@ -274,21 +342,7 @@ fn raise_sparse(
     if rank > VAL_MAX {
         return promote_and_raise(value, index, rank);
     }
-    // The run that covers the register, and the one before it.
-    let (Cursor { mut at, mut first }, mut previous) = (*cursor, None);
-    let run = loop {
-        let run = Run::at(&value[at..]).ok_or(Corrupted)?;
-        if index < first + run.len {
-            break run;
-        }
-        // Two behind, for the one before may be joined with those that follow it.
-        *cursor = previous.replace(Cursor { at, first }).unwrap_or(*cursor);
-        first += run.len;
-        at += run.bytes;
-        if at >= value.len() {
-            return Err(Corrupted);
-        }
-    };
+    let (run, Cursor { at, first }, previous) = find_run(value, cursor, index)?;
     if rank <= run.rank {
         return Ok(false);
     }
@@ -613,6 +667,22 @@ mod tests {
             assert_eq!(adder.add(&mut value, &element), add(&mut slowly, &element, 3000));
         }
         assert_eq!(value, slowly);
+    }
+
+    #[test]
+    fn each_register_of_a_sparse_value_is_found() {
+        let mut value = empty();
+        for number in 0..1200_u32 {
+            let element = number.to_le_bytes();
+            let has = has_all(&value, &[&element]);
+            assert_eq!(add(&mut value, &element, 3000), Ok(!has));
+            if number % 200 == 50 {
+                let mut union = Union::new();
+                union.merge(&value).unwrap();
+                let rank = |index| find_run(&value, &mut { Cursor::START }, index).unwrap().0.rank;
+                assert!(is_sparse(&value) && (0..REGISTERS).map(rank).eq(*union.0));
+            }
+        }
     }
 
     /// What a stock Redis answers on x86-64.

@@ -52,7 +52,7 @@ pub enum RecordOp {
     ExpireFields = 12,
     /// A step of a move of slots. Body: [`crate::v1::MoveStep`]. Worker 0.
     MoveSlots = 13,
-    /// What a primary did for a request that is no plain write. Body: `engine/src/effects.rs`. Worker 0 for
+    /// What a primary did for a request that is not logged as it came. Body: `engine/src/effects.rs`. Worker 0 for
     /// waiters that the record before it woke.
     Effects = 14,
     /// A request ended the primary that executed it, and the next is to refuse it. Body: `id: u64`, a hash of its lane
