@@ -109,9 +109,15 @@ impl Workload {
 
 /// The last `len` digits of the number, with leading zeros.
 fn append_digits(mut number: u64, len: usize, out: &mut Vec<u8>) {
+    const ZEROS: [u8; 64] = [b'0'; 64];
     let from = out.len();
-    out.resize(from + len, b'0');
+    for zeros in (0..len).step_by(ZEROS.len()) {
+        out.extend_from_slice(&ZEROS[..ZEROS.len().min(len - zeros)]);
+    }
     for digit in out[from..].iter_mut().rev() {
+        if number == 0 {
+            break;
+        }
         *digit = b'0' + (number % 10) as u8;
         number /= 10;
     }
