@@ -6,13 +6,11 @@
 use crate::claim::{self, Claim, Lost};
 use crate::cluster::ClusterArgs;
 use crate::evictions::{self, Evicted, Reading};
-use crate::load::{self, FENCE, OUTAGE_MAX, RETRY_PAUSE, Target};
+use crate::load::{self, FENCE, OUTAGE_MAX, RETRY_PAUSE, ShardMap, Target};
 use anyhow::{Context as _, bail, ensure};
 use holdfast_engine::rdb::{FileItem, FileKey, FileReader};
 use holdfast_platform::clock;
-use holdfast_proto::migration::{IMPORT_FINISHED, IMPORT_MARK, SlotSet, is_restore_mark};
-use holdfast_proto::placement::{self, Placement};
-use holdfast_proto::slot::SLOT_COUNT;
+use holdfast_proto::migration::{IMPORT_FINISHED, IMPORT_MARK, is_restore_mark};
 use holdfast_proto::v1;
 use std::collections::BTreeSet;
 use std::io::Read;
@@ -126,6 +124,7 @@ async fn watched<T>(
     load: impl Future<Output = anyhow::Result<T>>,
 ) -> anyhow::Result<(Result<T, Lost>, Evicted)> {
     let former = topology(cluster).await?;
+    target.learn_shards(&former)?;
     let before = Reading::new(evicted_keys(target).await?, &former);
     let loaded = match load.await {
         Ok(loaded) => Ok(loaded),
@@ -196,7 +195,7 @@ pub(crate) async fn setbacks(cluster: &ClusterArgs) -> anyhow::Result<Setbacks> 
     Ok(Setbacks::of(&topology(cluster).await?))
 }
 
-async fn topology(cluster: &ClusterArgs) -> anyhow::Result<v1::Topology> {
+pub(crate) async fn topology(cluster: &ClusterArgs) -> anyhow::Result<v1::Topology> {
     let (access, begun) = (cluster.access()?, Instant::now());
     loop {
         match access.topology().await {
@@ -229,19 +228,17 @@ pub(crate) fn check_shares(
     if share == 0 || topology.shards.len() == 1 {
         return Ok(());
     }
-    let rules = Placement::parse(placement::text_in(topology).unwrap_or_default())
-        .map_err(anyhow::Error::msg)?;
-    let (mut reader, mut slots) = (FileReader::open(file)?, vec![0; SLOT_COUNT.into()]);
+    let (mut reader, map) = (FileReader::open(file)?, ShardMap::of(topology)?);
+    let mut sums = vec![0; topology.shards.len()];
     while let Some(item) = reader.next_item()? {
         if let FileItem::Key(key) = item
             && is_wanted(&key)
         {
-            slots[rules.slot_of(key.database as u16, key.name()).index()] +=
+            sums[map.position(key.database, key.name())] +=
                 (key.name().len() + key.dump().len()) as u64;
         }
     }
-    for shard in &topology.shards {
-        let bytes: u64 = SlotSet::of(&shard.slots).iter().map(|slot| slots[slot.index()]).sum();
+    for (shard, bytes) in topology.shards.iter().zip(sums) {
         ensure!(
             bytes <= share,
             "it does not fit: shard {} would get {bytes} bytes, and its share of maxmemory is {share}. {MAKE_ROOM}",

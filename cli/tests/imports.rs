@@ -41,6 +41,26 @@ async fn a_file_comes_in_whole_or_not_at_all() {
     assert_eq!(compared.status.code(), Some(3));
 }
 
+#[tokio::test]
+async fn keys_of_a_shard_come_together_unless_the_user_may_only_restore_one() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("dump.rdb");
+    let keys = (0..3000).flat_map(|number| format!("\0\x04{number:04}\x01v").into_bytes());
+    let bytes: Vec<u8> =
+        (*b"REDIS0009").into_iter().chain(keys).chain([0xff]).chain([0; 8]).collect();
+    std::fs::write(&file, bytes).unwrap();
+    let cluster = Cluster::start(&folder.path().join("cluster"), &options(2, 1)).await.unwrap();
+    let mut target = cluster.connect().await.unwrap();
+    for (rule, stats) in
+        [("+mrestore", "cmdstat_mrestore:calls=4,"), ("-mrestore", "cmdstat_restore:calls=3000,")]
+    {
+        calls(&mut target, &format!("FLUSHALL; ACL SETUSER default {rule}")).await;
+        json(&cluster.folder, &["import", file.to_str().unwrap()]).await;
+        assert_eq!(call(&mut target, &["DBSIZE"]).await.as_integer(), Some(3000));
+        until(&mut target, &["INFO", "commandstats"], stats).await;
+    }
+}
+
 /// A live import in a process of its own.
 pub(crate) struct Import(Child);
 

@@ -4,7 +4,7 @@
 //! build applies it as the builds of that version did. The cluster's version rises when all of its nodes know the next one.
 //!
 //! A new version is needed by whatever changes what a logged command does to the data. That includes the errors of a plain
-//! write, which is logged even if it fails; only `OOM` is the primary's own affair.
+//! write, which may be logged even if it fails; only `OOM` is the primary's own affair.
 //!
 //! 1. Raise [`LEVEL`] by one, and say there what is different.
 //! 2. Branch where it happens, on the level of the keyspace. A new command needs no branch, only a `level` in the
@@ -18,7 +18,7 @@ use holdfast_proto::level::{Versioned, can_read};
 ///
 /// 35: [`EXECUTE_FIRST`], the oldest of which entries are applied.
 ///
-/// 36: transactions over shards. Their steps and their section of checkpoints are new; no command has changed.
+/// 36: transactions over shards. Their steps, their section of checkpoints and `MRESTORE` are new.
 pub const LEVEL: u16 = 36;
 
 /// A log entry of a format version that this build does not apply.

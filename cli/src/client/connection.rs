@@ -54,6 +54,11 @@ impl Connection {
         encode::command(&mut self.output, words.iter().map(AsRef::as_ref));
     }
 
+    /// What is queued, for a command that is too long to be gathered first.
+    pub fn output(&mut self) -> &mut Vec<u8> {
+        &mut self.output
+    }
+
     /// Sends what is queued.
     pub async fn flush(&mut self) -> Result<(), CallError> {
         self.stream.write_all(&self.output).await?;

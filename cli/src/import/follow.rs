@@ -67,6 +67,7 @@ pub(super) async fn run(uri: &str, args: &ImportArgs, cluster: &ClusterArgs) -> 
     }
     let (spec, setbacks) = (present_spec(cluster).await?, fill::setbacks(cluster).await?);
     let evictions = fill::reading(cluster, &target).await?;
+    target.learn_shards(&fill::topology(cluster).await?)?;
     // Later changes would make an evicted key anew, with a part of its value.
     ensure!(
         args.scan || !evictions.may_evict,

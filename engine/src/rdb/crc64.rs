@@ -5,6 +5,10 @@ use crc_fast::{CrcAlgorithm, Digest};
 /// The checksum of `bytes` continuing from `crc` (0 to start).
 #[must_use]
 pub fn update(crc: u64, bytes: &[u8]) -> u64 {
+    // For a short payload a digest costs more than the checksum.
+    if crc == 0 {
+        return crc_fast::checksum(CrcAlgorithm::Crc64Redis, bytes);
+    }
     let mut digest = Digest::new_with_init_state(CrcAlgorithm::Crc64Redis, crc);
     digest.update(bytes);
     digest.finalize()

@@ -99,8 +99,9 @@ pub fn count_keys(file: impl Read) -> Result<u64, Error> {
 }
 
 /// Reads a file of Redis up to 8.8 or of Valkey up to 9.2.
-pub struct FileReader<R> {
-    input: Decoder<Stream<R>>,
+pub struct FileReader<'a> {
+    /// Boxed, so that the decoders are compiled once, and with this crate's optimisation.
+    input: Decoder<Stream<Box<dyn Read + 'a>>>,
     dialect: Dialect,
     version: u16,
     database: u32,
@@ -109,9 +110,10 @@ pub struct FileReader<R> {
     ended: bool,
 }
 
-impl<R: Read> FileReader<R> {
+impl<'a> FileReader<'a> {
     /// Reads the magic and the version, nothing more.
-    pub fn open(reader: R) -> Result<Self, Error> {
+    pub fn open(reader: impl Read + 'a) -> Result<Self, Error> {
+        let reader: Box<dyn Read + 'a> = Box::new(reader);
         let mut input = Decoder::new(Stream::new(reader));
         let (dialect, version) = foreign::dialect(input.source.take(MAGIC_LEN)?)?;
         let (database, expires_ms, key, ended) = (0, None, Vec::new(), false);

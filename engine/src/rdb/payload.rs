@@ -9,6 +9,9 @@ use crate::config::EngineLimits;
 use crate::types::{Value, ValueRef};
 use std::io::Read;
 
+/// Most payloads are written without growing their buffer.
+const SHORT_PAYLOAD_BYTES: usize = 128;
+
 /// The payload of a value. Where moments of the clock stand in it, the clock is so far ahead; where Valkey's
 /// format differs from Redis's, it may be asked for.
 #[cfg(test)]
@@ -44,7 +47,8 @@ pub(crate) fn write_with(value: ValueRef<'_>, strings: &mut StringWriter) -> Vec
         kind::HASH_METADATA => (kind, VERSION_FIELDS),
         _ => (kind, VERSION),
     };
-    let mut out = vec![kind];
+    let mut out = Vec::with_capacity(SHORT_PAYLOAD_BYTES);
+    out.push(kind);
     value.encode(strings, &mut out);
     out.extend_from_slice(&version.to_le_bytes());
     let crc = crc64::update(0, &out);
@@ -79,32 +83,35 @@ pub(crate) struct Check {
     len: usize,
     seen: usize,
     crc: u64,
-    footer: Vec<u8>,
+    footer: [u8; DUMP_FOOTER_LEN],
 }
 
 impl Check {
     /// `len`: of all pieces together.
     pub(crate) fn new(len: usize) -> Self {
-        Self { len, seen: 0, crc: 0, footer: Vec::new() }
+        Self { len, seen: 0, crc: 0, footer: [0; DUMP_FOOTER_LEN] }
     }
 
     pub(crate) fn add(&mut self, piece: &[u8]) {
-        let of_body = self.len.saturating_sub(DUMP_FOOTER_LEN + self.seen).min(piece.len());
-        self.crc = crc64::update(self.crc, &piece[..of_body]);
-        self.footer.extend_from_slice(&piece[of_body..]);
+        let before =
+            |from_end: usize| self.len.saturating_sub(from_end + self.seen).min(piece.len());
+        let (of_body, of_summed) = (before(DUMP_FOOTER_LEN), before(size_of::<u64>()));
+        self.crc = crc64::update(self.crc, &piece[..of_summed]);
         self.seen += piece.len();
+        let of_footer = &piece[of_body..];
+        self.footer.copy_within(of_footer.len().., 0);
+        self.footer[DUMP_FOOTER_LEN - of_footer.len()..].copy_from_slice(of_footer);
     }
 
     /// [`Error::Version`] or [`Error::Checksum`] if the footer does not fit.
     pub(crate) fn end(self) -> Result<Body, Error> {
         let len = self.len.checked_sub(DUMP_FOOTER_LEN).ok_or(Error::Checksum)?;
-        let (version, crc) = self.footer.split_first_chunk::<2>().ok_or(Error::Checksum)?;
-        let body = Body { len, version: u16::from_le_bytes(*version) };
+        let [low, high, crc @ ..] = self.footer;
+        let body = Body { len, version: u16::from_le_bytes([low, high]) };
         if !is_known(body.version) {
             return Err(Error::Version(body.version.into()));
         }
-        let is_whole = crc64::update(self.crc, version).to_le_bytes() == crc;
-        is_whole.then_some(body).ok_or(Error::Checksum)
+        (self.crc.to_le_bytes() == crc).then_some(body).ok_or(Error::Checksum)
     }
 }
 

@@ -272,6 +272,15 @@ impl Keys<'_> {
         self.notify(EventClasses::NEW, "new", key);
     }
 
+    /// The same for an entry of that key. What is known about the use of the old one is dropped.
+    pub(crate) fn replace_entry(&mut self, key: &[u8], entry: Entry) {
+        let (slot, hash) = self.place(key);
+        let old = self.space.remove_entry(self.db, slot, hash, key);
+        self.space.discard(old);
+        self.insert_new_hashed(slot, hash, entry);
+        self.notify(EventClasses::NEW, "new", key);
+    }
+
     /// The expiry of what is there before a key is set, for [`Keys::notify_added`]. Looks only if
     /// somebody wants to know, and changes nothing.
     fn before_adding(&mut self, key: &[u8]) -> Option<Option<Deadline>> {

@@ -227,7 +227,15 @@ impl Selector {
         if self.all_commands {
             return true;
         }
-        let Some(bit) = bit_of(spec.name) else { return false };
+        // Rules that were written for Redis know only `restore`, and must not be bypassed.
+        if spec.name == "mrestore" && !self.allows_named("restore", None) {
+            return false;
+        }
+        self.allows_named(spec.name, first_arg)
+    }
+
+    fn allows_named(&self, name: &str, first_arg: Option<&[u8]>) -> bool {
+        let Some(bit) = bit_of(name) else { return false };
         if self.allowed.get(bit / 64).is_some_and(|word| word >> (bit % 64) & 1 == 1) {
             return true;
         }

@@ -168,3 +168,11 @@ fn a_selector_that_would_be_read_back_as_other_rules_is_refused() {
     assert!(User::default().apply("(~a) +select|b)").is_err());
     assert!(User::default().apply("(~a(b)c +get)").is_ok());
 }
+
+#[test]
+fn who_may_not_restore_one_key_may_not_restore_several() {
+    let may = |rules| check(&user(rules), "mrestore nx a 0 payload b 0 payload");
+    assert_eq!(may("~* +@all -get"), Ok(()));
+    assert_eq!(may("~* +@all -restore"), Err(Denied::Command));
+    assert_eq!(may("~a +@all"), Err(Denied::Key(5)));
+}

@@ -573,7 +573,12 @@ impl<E> Buckets<E> {
             let mut bucket = first;
             loop {
                 let presence = (*bucket).presence;
-                for at in Bits(presence & ALL & !chain_bit(presence)) {
+                let present = presence & ALL & !chain_bit(presence);
+                // The waits for them overlap; see `Table::prefetch_entry`.
+                for at in Bits(present) {
+                    prefetch((&raw const (*bucket).cells[at]).cast::<*const u8>().read());
+                }
+                for at in Bits(present) {
                     moved(ManuallyDrop::take(&mut (*bucket).cells[at].entry));
                     self.used -= 1;
                 }

@@ -132,6 +132,10 @@ impl WorkerCore {
         request: &RawRequest,
         crosses: bool,
     ) {
+        // An import sends these keys together only to be quick.
+        if spec.name == "mrestore" {
+            return;
+        }
         let binds = match spec.plan {
             Plan::Shard => crosses || is_logged(spec, request) || spec.name == "sort_ro",
             plan => plan == Plan::Script,

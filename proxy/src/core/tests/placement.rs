@@ -186,8 +186,14 @@ fn clients_are_told_the_save_points_that_hold() {
 #[test]
 fn commands_that_need_several_slots_are_counted_by_the_prefixes_of_their_keys() {
     let mut world = World::new(1);
-    let harmless =
-        ["MSET a 1 b 2", "SINTER a b", "RENAME {a}1 {a}2", "MULTI\nINCR a\nGET a\nEXEC", "DBSIZE"];
+    let harmless = [
+        "MSET a 1 b 2",
+        "SINTER a b",
+        "RENAME {a}1 {a}2",
+        "MULTI\nINCR a\nGET a\nEXEC",
+        "DBSIZE",
+        "MRESTORE NX user:1 0 x user:2 0 x",
+    ];
     let at_risk = [
         "RENAME q:a q:b",
         "RENAME q:c q:d",
