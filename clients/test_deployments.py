@@ -131,7 +131,7 @@ class Image(unittest.TestCase):
     def test_the_build_context_has_the_workspace_and_nothing_else(self):
         rules = [line for line in (DEPLOY.parent / ".dockerignore").read_text().splitlines() if line[0] != "#"]
         workspace = tomllib.loads((DEPLOY.parent / "Cargo.toml").read_text())["workspace"]
-        needed = {"Cargo.toml", "Cargo.lock", "rust-toolchain.toml", "deploy/build-binary",
+        needed = {".cargo/config.toml", "Cargo.toml", "Cargo.lock", "rust-toolchain.toml", "deploy/build-binary",
                   *workspace["members"], *workspace["exclude"]}
         self.assertEqual((rules[0], {rule[1:] for rule in rules if rule[0] == "!"}), ("*", needed))
 
