@@ -57,8 +57,8 @@ impl Output {
         self.len() > BACKLOG_BYTES_MAX || self.unasked_bytes() as u64 > unasked_bytes_max
     }
 
-    /// Whether a parcel is to wait by itself, and not be copied to the end of the last one. Messages gather, because the writer
-    /// tells by their sum whether it is too slow for them.
+    /// Whether a parcel is queued by itself instead of copied to the end of the last one. Pub/sub messages are still joined:
+    /// the writer detects a slow link by how many bytes of them one parcel has.
     fn keeps_apart(&self, parcel: &Parcel) -> bool {
         let (bytes, are_answers) =
             (parcel.frames.len(), parcel.unasked_bytes() + self.last.unasked_bytes() == 0);

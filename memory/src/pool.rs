@@ -19,7 +19,8 @@ pub const POLL: Duration = Duration::from_millis(2);
 const BACKGROUND_POLL: Duration = Duration::from_millis(10);
 /// The part of the free memory that one class may take. Buffers are copied on their way, and data grow meanwhile.
 const BORROWED_PART: u64 = 3;
-/// Without free memory, work that is only slow must have time to end. But what waits may be what would free some.
+/// A caller waits so many times longer when memory is short, so that slow work can end first. It does not wait for ever,
+/// because it may be the eviction or deletion that frees memory.
 const PATIENCES_WITHOUT_MEMORY: u32 = 5;
 /// The part of the memory that a capped class may take, unless that depends on what is free.
 const CAPPED_PART: u64 = 16;

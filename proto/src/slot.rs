@@ -58,7 +58,7 @@ impl fmt::Display for Slot {
 /// The part of a key that is hashed: what stands between the first `{` and the next `}`, if that
 /// is not empty; otherwise the whole key.
 pub fn hash_tag(key: &[u8]) -> &[u8] {
-    // Most keys are short and have none, which this finds sooner than a call does.
+    // Most keys are short and have no brace. Checking that inline is faster than calling `memchr`.
     if key.len() <= 64 && !has_brace(key) {
         return key;
     }

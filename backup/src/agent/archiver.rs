@@ -30,7 +30,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(10);
 
 type Place = (LogIndex, Term);
 
-/// Of the log so much is read at a time, which stays in the processor's cache until it is compressed.
+/// The log is read in steps of this size, which stay in the processor's cache until they are compressed.
 const STEP_BYTES: u64 = 256 << 10;
 
 /// Of a longer archive only so many of the last pieces are looked at: more than are stored between two listings.

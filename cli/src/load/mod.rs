@@ -253,7 +253,7 @@ async fn store(
         return store_one_by_one(connection, existing, batch).await;
     }
     match store_together(target, connection, existing, batch).await {
-        // It may be too long for the cluster's limits, or the user may not have the command. If one key is to blame, this names it.
+        // The batch may exceed a limit, or the user may lack MRESTORE. If one key is to blame, its RESTORE names it.
         Err(Trouble::Lasting(_)) => store_one_by_one(connection, existing, batch).await,
         stored => stored,
     }

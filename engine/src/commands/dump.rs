@@ -18,7 +18,7 @@ pub(super) const COMMANDS: &[Command] = &[
     Command::new("mrestore", mrestore),
 ];
 
-/// MRESTORE has so many keys fetched from memory at a time.
+/// MRESTORE prefetches this many keys at a time.
 const PREFETCHED_KEYS: usize = 32;
 
 fn dump(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> CommandResult {

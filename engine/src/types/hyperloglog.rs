@@ -37,7 +37,7 @@ const VAL_LEN_MAX: usize = 4;
 const VAL_MAX: u8 = 32;
 const ZERO_LEN_MAX: usize = 64;
 
-/// Of one command, so many may each be looked for from the beginning of a sparse value.
+/// Up to this many elements of one command each get a scan of a sparse value.
 const FEW_ELEMENTS_MAX: usize = 256;
 
 /// The value's bytes do not make sense.
@@ -278,9 +278,10 @@ impl Cursor {
     /// Bytes that are added up at a time.
     const BLOCK: usize = 8;
 
-    /// Goes on to some opcodes before that of this register, without a branch for each: their kinds cannot be predicted.
+    /// Skips whole blocks, and stops at least one block before the opcode of register `index`. It does not branch on an
+    /// opcode's kind, which the processor cannot predict.
     fn approach(&mut self, value: &[u8], index: usize) {
-        /// By its first byte, the registers of an opcode, without those that the second byte of an XZERO adds.
+        /// The run length of an opcode by its first byte. The second byte of an XZERO is added to it.
         static LENS: [u16; 256] = {
             let (mut lens, mut byte) = ([0; 256], 0);
             while byte < 256 {
