@@ -1,6 +1,7 @@
 //! Brings keys into a running cluster over client connections, many at a time. A batch that was cut off is sent
 //! again whole, which does no harm.
 
+mod batches;
 mod pieces;
 mod shard_map;
 mod target;
@@ -12,6 +13,7 @@ pub(crate) use target::{FENCE, OUTAGE_MAX, PASSING, RETRY_PAUSE, Target, call, p
 use crate::client::Connection;
 use crate::fill::MARK;
 use anyhow::{Context, anyhow};
+use batches::{Batch, Batches};
 use holdfast_engine::rdb::{FileKey, kind};
 use holdfast_proto::migration::is_restore_mark;
 use holdfast_proto::resp::encode;
@@ -25,9 +27,6 @@ use tokio::task::JoinSet;
 
 /// Enough to keep every shard busy while others wait for their commits.
 const CONNECTIONS: usize = 4;
-/// What one connection sends before it reads the answers.
-const BATCH_BYTES: usize = 256 * 1024;
-const BATCH_KEYS: usize = 1000;
 /// A longer value goes in pieces of this length: a small proxy would cut its connections off, and a small node has no room for its copies.
 pub(crate) const VALUE_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// A failover is over before that, and not worth a word.
@@ -55,22 +54,13 @@ impl Key {
     }
 }
 
-/// Keys of one shard.
-#[derive(Default)]
-struct Batch {
-    database: u32,
-    keys: Vec<Key>,
-    bytes: usize,
-}
-
 /// Takes keys, on a thread for blocking work.
 pub(crate) struct Loader {
     target: Arc<Target>,
     workers: Vec<mpsc::Sender<Batch>>,
     next: usize,
     shard_map: ShardMap,
-    /// By the position of their shard.
-    batches: Vec<Batch>,
+    batches: Batches,
 }
 
 /// The connections behind a [`Loader`]; each says when it was last cut off.
@@ -86,13 +76,13 @@ pub(crate) fn start(target: &Arc<Target>, existing: Existing) -> (Loader, Worker
     };
     let workers = (0..CONNECTIONS).map(worker).collect();
     let (target, shard_map) = (Arc::clone(target), target.shard_map());
-    (Loader { target, workers, next: 0, shard_map, batches: Vec::new() }, Workers(tasks))
+    (Loader { target, workers, next: 0, shard_map, batches: Batches::default() }, Workers(tasks))
 }
 
 /// Stores one key in the place of what has its name. Nothing of that is under way any more when this returns.
 pub(crate) async fn replace(target: &Arc<Target>, database: u32, key: Key) -> anyhow::Result<()> {
     let (loader, workers) = start(target, Existing::Go);
-    let sent = loader.workers[0].send(Batch { database, keys: vec![key], bytes: 0 }).await;
+    let sent = loader.workers[0].send(Batch { database, keys: vec![key] }).await;
     drop(loader);
     workers.finish(sent.map_err(|_| anyhow!("the cluster takes no more keys"))).await
 }
@@ -120,36 +110,22 @@ impl Loader {
             return Ok(());
         }
         let shard = self.shard_map.position(key.database, &name);
-        if shard >= self.batches.len() {
-            self.batches.resize_with(shard + 1, Batch::default);
-        }
-        let (batch, bytes) = (&self.batches[shard], name.len() + value.len());
-        if key.database != batch.database || batch.bytes + bytes > BATCH_BYTES {
-            self.send(shard)?;
-        }
-        let batch = &mut self.batches[shard];
-        batch.database = key.database;
-        batch.bytes += bytes;
-        batch.keys.push(Key { name, expires_ms, value });
-        if batch.bytes >= BATCH_BYTES || batch.keys.len() >= BATCH_KEYS {
-            self.send(shard)?;
-        }
-        Ok(())
+        let due = self.batches.add(shard, key.database, Key { name, expires_ms, value });
+        self.send(due)
     }
 
     /// Sends what is left.
     pub(crate) fn finish(mut self) -> anyhow::Result<()> {
-        (0..self.batches.len()).try_for_each(|shard| self.send(shard))
+        let rest = self.batches.take_all();
+        self.send(rest)
     }
 
-    fn send(&mut self, shard: usize) -> anyhow::Result<()> {
-        let batch = std::mem::take(&mut self.batches[shard]);
-        if batch.keys.is_empty() {
-            return Ok(());
-        }
-        self.next = (self.next + 1) % self.workers.len();
-        let sent = self.workers[self.next].blocking_send(batch);
-        sent.map_err(|_| anyhow!("the cluster takes no more keys"))
+    fn send(&mut self, batches: Vec<Batch>) -> anyhow::Result<()> {
+        batches.into_iter().try_for_each(|batch| {
+            self.next = (self.next + 1) % self.workers.len();
+            let sent = self.workers[self.next].blocking_send(batch);
+            sent.map_err(|_| anyhow!("the cluster takes no more keys"))
+        })
     }
 }
 
