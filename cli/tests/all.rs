@@ -2,6 +2,7 @@
 //! have to be linked.
 
 mod backups;
+mod bench;
 mod cluster;
 mod clusters;
 mod content;

@@ -66,7 +66,7 @@ pub(crate) struct BenchArgs {
     /// No progress line.
     #[arg(short, long)]
     pub(crate) quiet: bool,
-    /// Exit with 0 even if there were error replies (they are still counted).
+    /// Exit with 0 even if there were errors or missing replies (they are still counted).
     #[arg(long)]
     pub(crate) allow_errors: bool,
 }

@@ -5,12 +5,18 @@ use super::workload::{Chooser, Workload};
 use crate::client::{ClientStream, Endpoint};
 use anyhow::{Context, bail};
 use hdrhistogram::Histogram;
+use holdfast_proto::resp::head_len;
 use holdfast_proto::resp::reply::ReplyScanner;
+use std::cell::RefCell;
 use std::collections::VecDeque;
+use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Barrier};
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+/// For the replies that are outstanding when a run ends.
+const LAST_REPLIES: Duration = Duration::from_secs(5);
 
 /// What all connections share, read-only.
 pub(crate) struct Load {
@@ -22,8 +28,9 @@ pub(crate) struct Load {
     seed: u64,
     /// Open loop: time between two requests of one connection.
     interval: Option<Duration>,
-    /// Requests of each connection; `u64::MAX` when time alone ends the run.
-    requests_each: u64,
+    /// Of all connections; `u64::MAX` when time alone ends the run.
+    requests: u64,
+    has_exec: bool,
 }
 
 impl Load {
@@ -31,10 +38,6 @@ impl Load {
         let interval = args
             .rate
             .map(|rate| Duration::from_secs_f64(args.connections as f64 / rate.max(0.001)));
-        let requests_each = match args.requests {
-            0 => u64::MAX,
-            all => all.div_ceil(args.connections as u64),
-        };
         Self {
             endpoint,
             workload,
@@ -43,13 +46,15 @@ impl Load {
             pipeline: args.pipeline,
             seed: args.seed,
             interval,
-            requests_each,
+            requests: if args.requests == 0 { u64::MAX } else { args.requests },
+            has_exec: args.command.iter().any(|it| it.trim().eq_ignore_ascii_case("exec")),
         }
     }
 }
 
 /// What a thread measured. Latencies in nanoseconds, three significant digits.
 pub(crate) struct Counters {
+    sent: u64,
     pub(crate) requests: u64,
     pub(crate) errors: u64,
     pub(crate) first_error: String,
@@ -60,7 +65,7 @@ impl Counters {
     pub(crate) fn new() -> Self {
         let latency = Histogram::new_with_bounds(1_000, 600_000_000_000, 3)
             .expect("constant bounds are valid");
-        Self { requests: 0, errors: 0, first_error: String::new(), latency }
+        Self { sent: 0, requests: 0, errors: 0, first_error: String::new(), latency }
     }
 
     pub(crate) fn add(&mut self, other: &Self) {
@@ -75,6 +80,21 @@ impl Counters {
     fn answered(&mut self, latency: Duration) {
         self.requests += 1;
         self.latency.saturating_record(latency.as_nanos() as u64);
+    }
+
+    /// Counts the reply if it is an error, and with `has_exec` the errors among its elements.
+    fn look_for_errors(&mut self, reply: &[u8], has_exec: bool) {
+        match reply {
+            [b'-', line @ ..] => self.error(line),
+            [b'*', ..] if has_exec => {
+                let mut rest = &reply[head_len(reply).unwrap_or(reply.len())..];
+                while let Ok(Some(len)) = ReplyScanner::default().scan(rest) {
+                    self.look_for_errors(&rest[..len], false);
+                    rest = &rest[len..];
+                }
+            }
+            _ => {}
+        }
     }
 
     fn error(&mut self, line: &[u8]) {
@@ -108,25 +128,53 @@ pub(crate) fn run_thread(
             }
         }
         barrier.wait();
-        let mut tasks = Vec::new();
-        for (connection, stream) in streams {
+        let counters = Rc::new(RefCell::new(Counters::new()));
+        let mut tasks = tokio::task::JoinSet::new();
+        for (index, stream) in streams {
+            let connection = Connection::new(index, stream, load, Rc::clone(&counters));
             let (load, stop, done) = (load.clone(), stop.clone(), done.clone());
-            tasks.push(tokio::task::spawn_local(async move {
-                Connection::new(connection, stream, &load).run(&load, &stop, &done).await
-            }));
+            tasks.spawn_local(async move { connection.run(&load, &stop, &done).await });
         }
-        let mut total = Counters::new();
-        for task in tasks {
-            total.add(&task.await??);
+        let all_ended = async {
+            while let Some(ended) = tasks.join_next().await {
+                ended??;
+            }
+            anyhow::Ok(())
+        };
+        tokio::select! {
+            ended = all_ended => ended?,
+            () = last_replies(stop, &counters) => {}
+        }
+        let mut total = counters.replace(Counters::new());
+        for _ in total.requests..total.sent {
+            total.error(b"no reply when the run ended");
         }
         Ok(total)
     })
 }
 
+/// Returns when the run has stopped and all is answered, or [`LAST_REPLIES`] later.
+async fn last_replies(stop: &AtomicBool, counters: &RefCell<Counters>) {
+    let mut stopped = None;
+    loop {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        let Counters { sent, requests, .. } = *counters.borrow();
+        if stop.load(Ordering::Relaxed)
+            && (sent == requests
+                || stopped.get_or_insert_with(Instant::now).elapsed() >= LAST_REPLIES)
+        {
+            return;
+        }
+    }
+}
+
 struct Connection {
     stream: ClientStream,
     chooser: Chooser,
-    counters: Counters,
+    /// Its share of the requests.
+    requests: u64,
+    /// Of its thread.
+    counters: Rc<RefCell<Counters>>,
     out: Vec<u8>,
     input: bytes::BytesMut,
     scanner: ReplyScanner,
@@ -135,11 +183,18 @@ struct Connection {
 }
 
 impl Connection {
-    fn new(index: usize, stream: ClientStream, load: &Load) -> Self {
+    fn new(
+        index: usize,
+        stream: ClientStream,
+        load: &Load,
+        counters: Rc<RefCell<Counters>>,
+    ) -> Self {
+        let (index, connections) = (index as u64, load.connections as u64);
         Self {
             stream,
-            chooser: Chooser::new(load.seed, index as u64, load.connections as u64),
-            counters: Counters::new(),
+            chooser: Chooser::new(load.seed, index, connections),
+            requests: load.requests.saturating_sub(index).div_ceil(connections),
+            counters,
             out: Vec::new(),
             input: bytes::BytesMut::with_capacity(16 * 1024),
             scanner: ReplyScanner::default(),
@@ -147,16 +202,11 @@ impl Connection {
         }
     }
 
-    async fn run(
-        mut self,
-        load: &Load,
-        stop: &AtomicBool,
-        done: &AtomicU64,
-    ) -> anyhow::Result<Counters> {
+    async fn run(mut self, load: &Load, stop: &AtomicBool, done: &AtomicU64) -> anyhow::Result<()> {
         let mut sent = 0;
         let mut due = Instant::now();
-        while sent < load.requests_each && !stop.load(Ordering::Relaxed) {
-            let count = (load.pipeline as u64).min(load.requests_each - sent);
+        while sent < self.requests && !stop.load(Ordering::Relaxed) {
+            let count = (load.pipeline as u64).min(self.requests - sent);
             if let Some(interval) = load.interval {
                 due += interval * count as u32;
                 tokio::time::sleep_until(due.into()).await;
@@ -168,26 +218,25 @@ impl Connection {
                 let replies = load.workload.append(&mut self.chooser, &mut self.out);
                 self.in_flight.push_back((due, replies));
             }
+            self.counters.borrow_mut().sent += count;
             self.stream.write_all(&self.out).await.context("send")?;
             self.stream.flush().await.context("send")?;
-            self.read_all().await?;
+            self.read_all(load).await?;
             sent += count;
             done.fetch_add(count, Ordering::Relaxed);
         }
-        Ok(self.counters)
+        Ok(())
     }
 
     /// Reads until nothing is in flight.
-    async fn read_all(&mut self) -> anyhow::Result<()> {
+    async fn read_all(&mut self, load: &Load) -> anyhow::Result<()> {
         while !self.in_flight.is_empty() {
             if self.stream.read_buf(&mut self.input).await.context("receive")? == 0 {
                 bail!("the server closed the connection");
             }
-            let now = Instant::now();
+            let (now, mut counters) = (Instant::now(), self.counters.borrow_mut());
             while let Some(len) = self.scanner.scan(&self.input)? {
-                if self.input[0] == b'-' {
-                    self.counters.error(&self.input[1..len]);
-                }
+                counters.look_for_errors(&self.input[..len], load.has_exec);
                 bytes::Buf::advance(&mut self.input, len);
                 let Some((due, left)) = self.in_flight.front_mut() else {
                     bail!("a reply without a request");
@@ -196,7 +245,7 @@ impl Connection {
                 if *left == 0 {
                     let latency = now.saturating_duration_since(*due);
                     self.in_flight.pop_front();
-                    self.counters.answered(latency);
+                    counters.answered(latency);
                 }
             }
         }

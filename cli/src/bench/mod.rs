@@ -41,7 +41,7 @@ pub(crate) fn run(args: &BenchArgs, certificate: &ClientCertificate) -> anyhow::
     let report = drive(args, &load, cpu)?;
     report.print(args.json)?;
     if report.errors > 0 && !args.allow_errors {
-        bail!("{} error replies, first: {}", report.errors, report.first_error);
+        bail!("{} errors, first: {}", report.errors, report.first_error);
     }
     Ok(())
 }
@@ -79,7 +79,7 @@ fn drive(args: &BenchArgs, load: &Arc<Load>, cpu: Cpu) -> anyhow::Result<Report>
     Ok(Report::new(args, elapsed, total, cpu_used))
 }
 
-/// The first Ctrl-C ends the run with its report. A second one ends the process, in case a server does not answer.
+/// The first Ctrl-C ends the run with its report. A second one does not wait for the last replies.
 fn stop_at_interrupt(stop: Arc<AtomicBool>) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
     let mut interrupts = runtime.block_on(async { signal(SignalKind::interrupt()) })?;

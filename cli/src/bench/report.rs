@@ -102,7 +102,7 @@ impl Report {
             );
         }
         if self.errors > 0 {
-            say!("  {} error replies, first: {}", self.errors, self.first_error);
+            say!("  {} errors, first: {}", self.errors, self.first_error);
         }
         Ok(())
     }
