@@ -9,8 +9,9 @@ use crate::types::Packing;
 
 /// A smaller value is freed at once.
 const LARGE_BYTES: usize = 64 << 10;
-/// Freed between two batches: a thousandth of the garbage, and at least this much.
-const TURN_BYTES_MIN: usize = 128 << 10;
+/// Between two batches, one part in so many of the garbage is freed, and at least [`TURN_BYTES_MIN`].
+const TURN_PARTS: usize = 4096;
+const TURN_BYTES_MIN: usize = 16 << 10;
 
 #[derive(Default)]
 pub(super) struct Garbage {
@@ -145,7 +146,7 @@ impl Keyspace {
     }
 
     pub(crate) fn collect_garbage(&mut self) {
-        self.garbage.free(TURN_BYTES_MIN.max(self.garbage.bytes / 1024));
+        self.garbage.free(TURN_BYTES_MIN.max(self.garbage.bytes / TURN_PARTS));
     }
 
     pub(crate) fn collect_all_garbage(&mut self) {
