@@ -19,11 +19,12 @@ TARGET = 0.9
 class Run:
     def __init__(self, options: argparse.Namespace, folder: Path) -> None:
         self.options, self.folder, self.numbers = options, folder, itertools.count()
-        self.peer_servers: dict[str, str] = dict(peer.split("=", 1) for peer in options.peer)
+        self.peer_servers: dict[str, str] = dict(options.peer)
         self.columns = ["Holdfast", *["Before"] * bool(options.before), *self.peer_servers]
         # Of the rows with the usual target.
         self.ratios: list[float] = []
         self.missed: list[str] = []
+        self.rows = 0
         print("| Row | Unit | " + " | ".join(self.columns) + " | Ratio | Target |")
         print("| --- | --- |" + " ---: |" * (len(self.columns) + 2), flush=True)
 
@@ -69,6 +70,7 @@ class Run:
 
     def row(self, name: str, unit: str, figures: dict[str, float], ratio: str, target: str, is_met: bool) -> None:
         cells = [number(figures[column]) if column in figures else "" for column in self.columns]
+        self.rows += 1
         if not is_met:
             self.missed.append(name)
             target += ", missed"

@@ -100,8 +100,7 @@ class System(abc.ABC):
 
     def fill(self, count: int, *words: Word) -> None:
         """Sends the request once for each of `count` keys."""
-        connections = 4 if count % 4 == 0 else 1
-        self.load("-n", count, "-r", count, "--distribution", "sequential", "-c", connections, "-P", 500, *words)
+        self.load("-n", count, "-r", count, "--distribution", "sequential", "-c", 4, "-P", 500, *words)
 
     @contextlib.contextmanager
     def loaded(self, *words: Word) -> Iterator[Report]:

@@ -2,6 +2,7 @@
 
 import contextlib
 import hashlib
+import random
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
@@ -102,17 +103,17 @@ ONE_SHARD = [
     Load("LPUSH and RPOP, pipeline 16", "LPUSH queue __value__; RPOP queue", P16),
     Load("LRANGE of 100", "LRANGE list 0 99", "", [(KEYS, "RPUSH list __key__")]),
     Load("SADD and SREM, pipeline 16", "SADD set __rand_int__; SREM set __rand_int__", P16),
-    Load("SINTER of 1,000 each", "SINTER a b", "", [(1000, "SADD a __key__"), (1000, "SADD b key:__rand_int__")]),
+    Load("SINTER of 1,000 and about 630", "SINTER a b", "", [(1000, "SADD a __key__"), (1000, "SADD b key:__rand_int__")]),
     Load("ZINCRBY, pipeline 16", "ZINCRBY ranking 7 __key__", P16, RANKING),
     Load("ZRANGE of 100", "ZRANGE ranking 0 99 REV WITHSCORES", "", RANKING),
     Load("XADD, pipeline 16", "XADD events MAXLEN ~ 10000 * field __value__", P16),
     Load("XADD and XREADGROUP", "XADD events MAXLEN ~ 10000 * field __value__;"
          "XREADGROUP GROUP workers worker COUNT 1 NOACK STREAMS events >", "",
          [(1, "XGROUP CREATE events workers $ MKSTREAM")]),
-    Load("PFADD, pipeline 16", "PFADD __key__ __rand_int__", f"{P16} -r 1000"),
+    Load("PFADD, pipeline 16", "PFADD __key__ __rand_int__:__rand_int__", f"{P16} -r 1000"),
     Load("BITFIELD, pipeline 16", "BITFIELD __key__ INCRBY u8 800 1", P16),
-    Load("GEOSEARCH", "GEOSEARCH places FROMLONLAT 13.00000001 38.00000001 BYRADIUS 1 km COUNT 10 ASC", "",
-         [(100, "GEOADD places 13.__rand_int__ 38.__rand_int__ __key__")]),
+    Load("GEOSEARCH in 10,000", "GEOSEARCH places FROMLONLAT __rand_int__e-5 __rand_int__e-5 BYRADIUS 5 km COUNT 10 ASC", "",
+         [(10_000, "GEOADD places __rand_int__e-4 __rand_int__e-4 __key__")]),
     Load("MULTI with three writes", "MULTI; INCR {a}n; SET {a}__key__ __value__; EXPIRE {a}n 60; EXEC"),
     Load("Script: rate limiter", script("limiter")),
     Load("Script: rate limiter, 1 connection", script("limiter"), "-c 1", target=0.8),
@@ -148,8 +149,10 @@ def prepare(system: System, load: Load) -> None:
 
 def rate(run: Run, system: System, load: Load) -> float:
     keys = [] if "-r" in load.options else ["-r", str(KEYS)]
+    # With one seed for all rounds, the later ones would only repeat what the first has written.
+    words = ["--seed", str(random.getrandbits(32)), *keys, *load.options.split(), *commands(load.request)]
     with load.beside(system):
-        report = system.load("--seconds", run.options.seconds, *keys, *load.options.split(), *commands(load.request))
+        report = system.load("--seconds", run.options.seconds, *words)
     return float(report["throughput_per_second"])
 
 
