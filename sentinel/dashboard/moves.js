@@ -14,7 +14,7 @@ function begin(cluster) {
     text: 'Clients are not blocked. Transactions and scripts whose keys end up on different shards are slower then.',
     fields: [
       { name: 'order', label: 'What for', options: orders.map(([, text], at) => [at, text]) },
-      { name: 'rate', label: 'MiB per second at most', type: 'number', required: false, help: 'Empty: no limit.' },
+      { name: 'rate', label: 'MiB per second at most', type: 'number', required: false, help: 'Empty: slots move for two thirds of the time.' },
     ],
     action: 'Preview',
     run: ({ order, rate }) => rehearse(cluster, orders[order][1], 'POST', 'reshardings', { order: orders[order][0], bytes_per_second: rate * 2 ** 20 }),

@@ -63,7 +63,7 @@ pub(crate) enum ShardCommand {
     Resume,
     /// Change how fast slots move.
     Throttle {
-        /// Bytes per second at most, such as `20mb`; 0: no limit.
+        /// Bytes per second at most, such as `20mb`; 0: slots move for two thirds of the time.
         #[arg(value_parser = rate)]
         rate: u64,
     },
@@ -76,7 +76,7 @@ pub(crate) struct How {
     /// Only show what would happen, and what prevents it.
     #[arg(long)]
     dry_run: bool,
-    /// Bytes per second at most, such as `20mb`; 0: no limit.
+    /// Bytes per second at most, such as `20mb`; 0: slots move for two thirds of the time.
     #[arg(long, value_parser = rate, default_value = "0")]
     rate: u64,
     /// Return when the resharding has begun, not when it is done.

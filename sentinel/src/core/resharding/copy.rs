@@ -18,9 +18,8 @@ use crate::core::observer::Effect;
 use crate::core::sites::size;
 use crate::core::view::{ClusterView, Primary};
 
-/// Clients' requests queue behind a piece, in both executors and in the target's log. With a quarter of this a move
-/// takes 30 % longer, and their p99 is a sixth less.
-const PIECE_BYTES: u64 = 1024 * 1024;
+/// Clients' requests queue behind a piece, in both executors and in the target's log.
+const PIECE_BYTES: u64 = 256 * 1024;
 /// Under a low limit pieces are smaller, so that there are about so many each second.
 const PIECES_PER_SECOND_MIN: u64 = 50;
 const PIECE_BYTES_MIN: u64 = 64;

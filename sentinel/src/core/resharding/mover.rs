@@ -28,6 +28,8 @@ const NOTICE: Duration = Duration::from_millis(200);
 /// After a refusal, and while something is in the way. Before a new move, as many times as there were failures.
 const PAUSE: Duration = Duration::from_millis(50);
 const PAUSES_MAX: u32 = 40;
+/// See [`Mover::rest`].
+const REST_MAX: Duration = Duration::from_millis(500);
 /// Slots that are weighed in no time.
 const WEIGHED_MIN: u32 = 64;
 /// For the last of a log that goes with its shard.
@@ -57,6 +59,8 @@ pub struct Mover {
     rate_max: u64,
     /// Since when the move is as it was last seen.
     seen_since: Duration,
+    /// When the last move was first seen.
+    move_begun: Duration,
     /// Since when nothing is left to move.
     ends_since: Option<Duration>,
     /// Since when how many bytes were staged.
@@ -117,8 +121,11 @@ impl Mover {
             self.copy.take_if(|copy| {
                 seen.1.is_none_or(|open| (open.id, open.transfer) != (copy.of.id, copy.of.transfer))
             });
-            self.resume_at =
-                seen.1.is_none().then(|| now + PAUSE * self.orders.failures().min(PAUSES_MAX));
+            if self.seen.1.is_none() {
+                self.move_begun = now;
+            }
+            let pause = self.rest(now).max(PAUSE * self.orders.failures().min(PAUSES_MAX));
+            self.resume_at = seen.1.is_none().then_some(now + pause);
         }
         if seen.0.is_some() && seen.0 != self.seen.0 {
             (self.progress, self.meter) = (v1::ReshardingProgress::default(), (now, 0));
@@ -139,6 +146,13 @@ impl Mover {
             self.progress.bytes_per_second = (self.meter.1 as f64 / measured.as_secs_f64()) as u64;
             self.meter = (now, 0);
         }
+    }
+
+    /// After a move, for half as long as it took, unless a rate sets the pace. Moves without a break can leave the nodes
+    /// less time than their clients need, and then requests queue up for as long as the resharding lasts.
+    fn rest(&self, now: Duration) -> Duration {
+        let took = now.saturating_sub(self.move_begun);
+        if self.rate_max == 0 { (took / 2).min(REST_MAX) } else { Duration::ZERO }
     }
 
     fn begin(

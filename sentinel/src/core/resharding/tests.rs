@@ -111,6 +111,24 @@ fn a_shard_that_was_restored_without_libraries_gets_them_with_a_move() {
 }
 
 #[test]
+fn a_move_is_followed_by_a_rest_unless_a_rate_is_given() {
+    let rest_ms = |took_ms, bytes_per_second| {
+        let (mut view, mut mover) = (cluster(2), super::Mover::default());
+        let begun = Duration::from_secs(10);
+        let ended = begun + Duration::from_millis(took_ms);
+        topology_mut(&mut view).resharding =
+            Some(v1::Resharding { bytes_per_second, paused: true, ..Default::default() });
+        topology_mut(&mut view).resharding.as_mut().unwrap().transfers.push(Default::default());
+        for (now, slot_move) in [(begun, Some(v1::SlotMove::default())), (ended, None)] {
+            topology_mut(&mut view).slot_move = slot_move;
+            mover.next(now, &view, &mut Vec::new());
+        }
+        mover.next_wake().map_or(0, |at| (at - ended).as_millis())
+    };
+    assert_eq!([rest_ms(300, 0), rest_ms(60_000, 0), rest_ms(300, MIB)], [150, 500, 0]);
+}
+
+#[test]
 fn no_more_slots_move_than_must() {
     assert_eq!(transfers(&cluster(2), Order::AddShards(2), &[]), [(1, 3, 4096), (2, 4, 4096)]);
     assert_eq!(
