@@ -5,7 +5,7 @@ import time
 
 from .client import Client
 from .run import Run, running
-from .systems import System, memory_bytes
+from .systems import Peer, System, memory_bytes
 
 MILLION = 1_000_000
 # What is stored, how many requests store a million elements, and the request.
@@ -48,9 +48,11 @@ def full_cache(run: Run) -> None:
     for system in run.systems():
         with running(system), contextlib.ExitStack() as loads:
             system.call("CONFIG", "SET", "maxmemory", maxmemory, "maxmemory-policy", "allkeys-lru")
+            # The peers refuse a few writes while their eviction is behind.
+            lenient = ["--allow-errors"] if isinstance(system, Peer) else []
             for size, rate in (50, 20_000), (500, 10_000), (5000, 2000), (50_000, 300):
                 loads.enter_context(system.loaded("--command", f"SET {size}:__key__ __value__", "-d", size, "-c", 4,
-                                                  "-P", 8, "-r", 100 * MILLION, "--rate", rate))
+                                                  "-P", 8, "-r", 100 * MILLION, "--rate", rate, *lenient))
             time.sleep(40)
             memory[system.name] = max(memory_bytes(pid, "VmHWM") for pid in system.stores()) / maxmemory
             disk[system.name] = system.disk_bytes() / maxmemory
