@@ -9,7 +9,7 @@ use crate::types::Packing;
 
 /// A smaller value is freed at once.
 const LARGE_BYTES: usize = 64 << 10;
-/// Between two batches, one part in so many of the garbage is freed, and at least [`TURN_BYTES_MIN`].
+/// Between two batches, `1 / TURN_PARTS` of the garbage is freed, and at least [`TURN_BYTES_MIN`].
 const TURN_PARTS: usize = 4096;
 const TURN_BYTES_MIN: usize = 16 << 10;
 

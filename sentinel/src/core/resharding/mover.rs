@@ -148,8 +148,8 @@ impl Mover {
         }
     }
 
-    /// After a move, for half as long as it took, unless a rate sets the pace. Moves without a break can leave the nodes
-    /// less time than their clients need, and then requests queue up for as long as the resharding lasts.
+    /// The pause after a move: half as long as the move took, or none if a rate sets the pace. Without it, moves can
+    /// take CPU that clients need, and requests then queue up for as long as the resharding lasts.
     fn rest(&self, now: Duration) -> Duration {
         let took = now.saturating_sub(self.move_begun);
         if self.rate_max == 0 { (took / 2).min(REST_MAX) } else { Duration::ZERO }
