@@ -267,6 +267,9 @@ fn drawing(set: &Set, draws: usize) -> impl Fn(&mut Rng) -> Vec<u8> {
 
 // ---- several sets --------------------------------------------------------------------------------
 
+/// A copy of a member. Most are short enough to need no allocation.
+type Member = smallvec::SmallVec<u8, 24>;
+
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Operation {
     Union,
@@ -431,7 +434,7 @@ fn intersection(
     ctx: &mut Ctx<'_>,
     keys: &[&[u8]],
     scratch: Scratch,
-) -> Result<Vec<Vec<u8>>, CommandError> {
+) -> Result<Vec<Member>, CommandError> {
     let mut smallest = (usize::MAX, 0);
     for (index, key) in keys.iter().enumerate() {
         let len = ctx.keys.set(key)?.map_or(0, Set::len);
@@ -459,8 +462,8 @@ fn difference(
     ctx: &mut Ctx<'_>,
     keys: &[&[u8]],
     scratch: Scratch,
-) -> Result<Vec<Vec<u8>>, CommandError> {
-    let mut left = Remainder::new(members_of(ctx, keys[0], scratch)?, Vec::as_slice);
+) -> Result<Vec<Member>, CommandError> {
+    let mut left = Remainder::new(members_of(ctx, keys[0], scratch)?, Member::as_slice);
     for key in &keys[1..] {
         ctx.keys.expect_lookups_in_operand(key, left.len());
         let Some(set) = ctx.keys.set(key)? else { continue };
@@ -478,8 +481,11 @@ fn members_of(
     ctx: &mut Ctx<'_>,
     key: &[u8],
     scratch: Scratch,
-) -> Result<Vec<Vec<u8>>, CommandError> {
+) -> Result<Vec<Member>, CommandError> {
     let set = ctx.keys.set(key)?;
     scratch.bear(set.into_iter().flat_map(Set::iter))?;
-    Ok(set.into_iter().flat_map(Set::iter).map(Item::to_vec).collect())
+    let Some(set) = set else { return Ok(Vec::new()) };
+    let mut members = Vec::with_capacity(set.len());
+    members.extend(set.iter().map(|member| Member::from(member.bytes(&mut IntText::new()))));
+    Ok(members)
 }
