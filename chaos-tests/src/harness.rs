@@ -9,7 +9,7 @@ use holdfast_proto::v1::{
     NodeDuty, NodeHealth, PersistenceMode, ReplicaRole, ReplicaStatus, ReshardRequest,
     SetPlanRequest, ShardList, StatusReply,
 };
-use holdfast_sentinel::core::metadata::copies::mode_name;
+use holdfast_sentinel::metadata::replicas::mode_name;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};

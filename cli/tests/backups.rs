@@ -577,7 +577,7 @@ async fn a_checkpoint_that_is_left_of_a_lost_log_is_not_taken_for_the_backup() {
     assert_eq!(json(&cluster.folder, &["backup", "create"]).await["keys"], 2);
 }
 
-/// The first is due at once; `sentinel/src/core/metadata/backups.rs` tests the weeks.
+/// The first is due at once; `sentinel/src/metadata/backups.rs` tests the weeks.
 #[tokio::test]
 async fn a_node_drills_a_backup_unasked() {
     let folder = tempfile::tempdir().unwrap();

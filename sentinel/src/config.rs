@@ -14,9 +14,9 @@ use holdfast_proto::command::Edition;
 use holdfast_proto::{parameters, v1};
 use serde::{Deserialize, Serialize};
 
-use crate::core::cipher::Cipher;
+use crate::raft::cipher::Cipher;
 
-use crate::core::entrance::SENTINEL_MAX;
+use crate::raft::bootstrap::SENTINEL_MAX;
 
 /// What a sentinel needs to know to start. All sentinels of a cluster have the same `[cluster]`
 /// and `[[members]]` parts.

@@ -3,49 +3,45 @@
 //!
 //! Not on the data path: proxies and nodes keep what they last learnt and go on when no sentinel
 //! answers.
+//!
+//! In reading order; each module imports only from those above it.
+//!
+//! | Module | Contents |
+//! | --- | --- |
+//! | [`metadata`] | The replicated state, and the commands that change it |
+//! | [`raft`] | One member of the group that replicates it |
+//! | [`health`] | What heartbeats say about nodes and replicas |
+//! | [`failover`] | Gives a shard a primary again, at once |
+//! | [`schedule`] | Decides where replicas and primaries belong, and moves them |
+//! | [`jobs`] | Long work: backups, the log archive, resharding, reseeding |
+//! | [`control`] | Joins these into one core, whose outputs are [`effect`]s |
+//! | [`reports`], [`input`] | What operators read and type, shared with the command line |
+//! | `server` | The shell: threads, sockets and files |
+//! | `api` | gRPC, the HTTP API with the dashboard, and metrics |
+//!
+//! All above `server` is free of sockets, clocks and tasks, and runs in the simulation.
 
 #![forbid(unsafe_code)]
 
 pub mod config;
-pub mod core;
+pub mod control;
+pub mod effect;
+pub mod failover;
+pub mod health;
 pub mod input;
+pub mod jobs;
+pub mod metadata;
+pub mod raft;
 pub mod reports;
+pub mod schedule;
+pub mod time;
 
-mod affinity;
-mod ages;
-mod archive;
-mod backups;
-mod certificates;
-mod configuration;
-mod control;
-mod driver;
-mod expiry;
-mod folder;
-mod group;
-mod metrics;
-mod orders;
-mod peers;
-mod pulse;
-mod recall;
-mod resharding;
-mod roles;
+mod api;
 mod run;
-mod service;
-mod shared;
-mod sight;
-mod snapshots;
-mod statuses;
-mod turns;
-mod twin;
-mod web;
+mod server;
 
 #[cfg(test)]
 mod shell_tests;
 
 pub use config::Config;
-use holdfast_platform::clock;
 pub use run::{run, run_until};
-
-fn now() -> core::Now {
-    core::Now { monotonic: clock::monotonic(), unix_ms: clock::wall_ms() }
-}

@@ -20,20 +20,24 @@ use holdfast_proto::v1::sentinel_server::SentinelServer;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
-use crate::ages::{self, Ages};
+use crate::api::grpc::Service;
+use crate::api::grpc::roles;
+use crate::api::{self, metrics};
 use crate::config::Config;
-use crate::core::detector::HEARTBEAT_INTERVAL;
-use crate::core::group::Published;
-use crate::driver::Driver;
-use crate::folder::Folder;
-use crate::group::{INPUTS_MAX, Input, MetadataGroup};
-use crate::orders::Orders;
-use crate::peers::Peers;
-use crate::pulse::Pulse;
-use crate::service::Service;
-use crate::shared::Sentinel;
-use crate::sight::{Identity, Sight, watch_nodes};
-use crate::{archive, backups, control, expiry, metrics, peers, roles, twin, web};
+use crate::health::detector::HEARTBEAT_INTERVAL;
+use crate::raft::group::Published;
+use crate::server::ages::{self, Ages};
+use crate::server::heartbeats::{Identity, Sight, watch_nodes};
+use crate::server::jobs::{archive, backup, expiry};
+use crate::server::orders::Orders;
+use crate::server::raft::data_dir::Folder;
+use crate::server::raft::driver::Driver;
+use crate::server::raft::handle::{INPUTS_MAX, Input, MetadataGroup};
+use crate::server::raft::peers;
+use crate::server::raft::peers::Peers;
+use crate::server::raft::pulse::Pulse;
+use crate::server::shared::Sentinel;
+use crate::server::{inputs, twin};
 
 /// Put aside on the disk for when it fills up: votes, and thousands of changes of the metadata.
 const RESERVE_BYTES: u64 = 4 << 20;
@@ -62,7 +66,7 @@ pub fn run_until(config: Config, stop: impl Future<Output = ()>) -> anyhow::Resu
     let mtls = Mtls::follow(config.internal_tls.as_ref(), Role::Sentinel)?;
     let folder = Folder::open(&config)?;
     faults::start(Some(&config.data_dir)).map_err(anyhow::Error::msg)?;
-    if let Some(risk) = crate::core::persistence::risk(config.cluster.persistence.into()) {
+    if let Some(risk) = crate::schedule::persistence::risk(config.cluster.persistence.into()) {
         tracing::warn!("with the persistence mode that [cluster] names for a new cluster, {risk}");
     }
     // Ahead of everything that writes: there may be no other room.
@@ -123,20 +127,20 @@ async fn serve(
     let watcher = spawn_watcher(&config, &secret, &mtls, &sight, published_receiver.clone())?;
     let group = MetadataGroup::new(inputs.clone(), published_receiver);
     if let Some(dashboard) = &config.dashboard {
-        web::start(&config, &secret, &mtls, dashboard, group.clone())?;
+        api::http::start(&config, &secret, &mtls, dashboard, group.clone())?;
     }
     let listening = (config.api_listen, config.peer_listen, config.metrics_listen);
     let dashboard = config.dashboard.as_ref().map(|dashboard| dashboard.listen);
     let sentinel = Arc::new(Sentinel::new(config, secret, group, orders, sight));
-    tokio::spawn(control::run(Arc::clone(&sentinel)));
+    tokio::spawn(inputs::run(Arc::clone(&sentinel)));
     tokio::spawn(ages::run(Arc::clone(&sentinel)));
-    tokio::spawn(backups::run(Arc::clone(&sentinel)));
-    tokio::spawn(crate::resharding::run(Arc::clone(&sentinel)));
-    tokio::spawn(crate::affinity::run(Arc::clone(&sentinel)));
+    tokio::spawn(backup::run(Arc::clone(&sentinel)));
+    tokio::spawn(crate::server::jobs::reshard::run(Arc::clone(&sentinel)));
+    tokio::spawn(crate::server::jobs::affinity::run(Arc::clone(&sentinel)));
     tokio::spawn(expiry::run(sentinel.group.clone(), Arc::clone(&sentinel.sight)));
-    tokio::spawn(crate::recall::run(Arc::clone(&sentinel)));
+    tokio::spawn(crate::server::recall::run(Arc::clone(&sentinel)));
     tokio::spawn(archive::run(Arc::clone(&sentinel)));
-    tokio::spawn(crate::configuration::run(Arc::clone(&sentinel)));
+    tokio::spawn(crate::server::jobs::configuration::run(Arc::clone(&sentinel)));
     if let Some(listener) = metrics {
         let (sentinel, group) = (Arc::clone(&sentinel), sentinel.group.clone());
         let metrics = move || std::future::ready(metrics::render(&sentinel));

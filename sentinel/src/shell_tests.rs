@@ -18,18 +18,18 @@ use tokio::time::{Instant, sleep};
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::{Request, Response, Status};
 
+use crate::api::grpc::Service;
 use crate::config::Config;
-use crate::control;
-use crate::core::detector::HEARTBEAT_INTERVAL;
-use crate::core::group::Published;
-use crate::core::metadata::command::{RecordEvent, SetSettings};
-use crate::core::metadata::{Command, LogRecord, Metadata};
-use crate::core::observer::Effect;
-use crate::group::{INPUTS_MAX, Input, MetadataGroup};
-use crate::orders::Orders;
-use crate::service::Service;
-use crate::shared::Sentinel;
-use crate::sight::{Identity, Sight, watch_nodes};
+use crate::effect::Effect;
+use crate::health::detector::HEARTBEAT_INTERVAL;
+use crate::metadata::command::{RecordEvent, SetSettings};
+use crate::metadata::{Command, LogRecord, Metadata};
+use crate::raft::group::Published;
+use crate::server::heartbeats::{Identity, Sight, watch_nodes};
+use crate::server::inputs;
+use crate::server::orders::Orders;
+use crate::server::raft::handle::{INPUTS_MAX, Input, MetadataGroup};
+use crate::server::shared::Sentinel;
 use holdfast_platform::beats::Beats;
 use holdfast_platform::clock;
 use holdfast_platform::config_file::ConfigFile as _;
@@ -83,7 +83,7 @@ fn start_sentinel() -> (Arc<Sentinel>, Arc<Service>) {
         secret: secret.clone(),
     };
     let group = group_of_one();
-    let sight = Arc::new(Sight::new(crate::ages::Ages::default()));
+    let sight = Arc::new(Sight::new(crate::server::ages::Ages::default()));
     let beats = Beats::new(HEARTBEAT_INTERVAL).unwrap();
     tokio::spawn(watch_nodes(Arc::clone(&sight), identity, group.watch(), beats));
     let sentinel = Arc::new(Sentinel::new(
@@ -93,7 +93,7 @@ fn start_sentinel() -> (Arc<Sentinel>, Arc<Service>) {
         Arc::new(Orders::new(secret, Mtls::default())),
         sight,
     ));
-    tokio::spawn(control::run(Arc::clone(&sentinel)));
+    tokio::spawn(inputs::run(Arc::clone(&sentinel)));
     let service = Arc::new(Service::new(Arc::clone(&sentinel)));
     (sentinel, service)
 }
@@ -505,7 +505,7 @@ async fn sentinels_that_wait_for_an_operator_refuse_his_changes_and_drop_their_o
 
 #[test]
 fn the_log_of_another_sentinel_is_refused() {
-    use crate::folder::{Folder, Trouble};
+    use crate::server::raft::data_dir::{Folder, Trouble};
     for (owner, is_refused) in [(1, false), (2, true)] {
         let dir = tempfile::tempdir().unwrap();
         let mut folder = Folder::open(&Config { data_dir: dir.path().into(), ..config() }).unwrap();
@@ -523,8 +523,8 @@ fn the_log_of_another_sentinel_is_refused() {
 
 mod folders {
     use super::{Config, config};
-    use crate::core::entrance::Place;
-    use crate::folder::{Folder, Trouble};
+    use crate::raft::bootstrap::Place;
+    use crate::server::raft::data_dir::{Folder, Trouble};
     use std::fs;
     use std::path::Path;
 

@@ -14,7 +14,7 @@ use holdfast_proto::resp::reply::{Value, decode};
 use holdfast_proto::rng::Rng;
 use holdfast_proto::slot::Slot;
 use holdfast_proxy::core::ClientKey;
-use holdfast_sentinel::core::metadata::shards::even_slots;
+use holdfast_sentinel::metadata::shards::even_slots;
 
 use self::across::Across;
 use super::links::Seat;

@@ -7,10 +7,10 @@ use holdfast_proto::ids::{NodeId, ShardId};
 use holdfast_proto::rng::Rng;
 use holdfast_proto::v1;
 use holdfast_proto::v1::{NodeDuty, ReplicaRole};
-use holdfast_sentinel::core::checks;
-use holdfast_sentinel::core::metadata::Command;
-use holdfast_sentinel::core::metadata::command::{SetDuty, SetPlan, TakePlace};
-use holdfast_sentinel::core::view::ClusterView;
+use holdfast_sentinel::health::view::ClusterView;
+use holdfast_sentinel::metadata::Command;
+use holdfast_sentinel::metadata::command::{SetDuty, SetPlan, TakePlace};
+use holdfast_sentinel::schedule::dry_run;
 
 use super::plan::{BEGIN, Clocks, Fault, Plan, Proc, ms};
 use super::world::World;
@@ -104,7 +104,7 @@ impl World {
         let id = node as u64 + 1;
         let command = SetDuty { node: id, duty: duty.into(), incarnation: 0 };
         self.order(
-            |view| checks::drain(view, NodeId(id), duty).obstacles,
+            |view| dry_run::drain(view, NodeId(id), duty).obstacles,
             Command::SetDuty(command),
         )
     }
@@ -112,7 +112,7 @@ impl World {
     pub(crate) fn order_copies(&mut self, copies: u32) -> bool {
         let command = Command::SetPlan(SetPlan { copies, persistence: 0 });
         let wanted = v1::SetPlanRequest { copies, ..Default::default() };
-        self.order(|view| checks::plan(view, &wanted).obstacles, command)
+        self.order(|view| dry_run::plan(view, &wanted).obstacles, command)
     }
 
     /// The machine never comes back. One at a time, and not one that is expected back.

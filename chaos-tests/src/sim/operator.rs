@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use holdfast_proto::v1;
-use holdfast_sentinel::core::metadata::Command;
-use holdfast_sentinel::core::metadata::command::RemoveNode;
-use holdfast_sentinel::core::refounding;
-use holdfast_sentinel::core::view::is_left_out;
+use holdfast_sentinel::health::view::is_left_out;
+use holdfast_sentinel::jobs::reseed;
+use holdfast_sentinel::metadata::Command;
+use holdfast_sentinel::metadata::command::RemoveNode;
 
 use super::oracle::Loss;
 use super::world::World;
@@ -51,7 +51,7 @@ impl World {
         let offer = self.remains(leader, shard.id()).filter(|remains| remains.refusal.is_empty());
         let Some(from) = offer.and_then(|remains| remains.copies.first().copied()) else { return };
         if let Some(command) =
-            self.sentinel_view(leader, |view| Some(refounding::command(view, shard, from)))
+            self.sentinel_view(leader, |view| Some(reseed::command(view, shard, from)))
         {
             self.note(|| format!("an operator orders {command:?}"));
             // What only the others had may be lost, however old.
@@ -64,7 +64,7 @@ impl World {
     fn give_record_up(&mut self, leader: usize, shard: &v1::ShardInfo) {
         let index = self.remains(leader, shard.id()).map_or(0, |remains| remains.undecided_index);
         if let Some(order) =
-            self.sentinel_view(leader, |view| refounding::set_aside(view, shard.id(), index))
+            self.sentinel_view(leader, |view| reseed::set_aside(view, shard.id(), index))
         {
             self.note(|| format!("an operator orders {order:?}"));
             *self.totals.faults.entry("record given up").or_default() += 1;

@@ -9,7 +9,8 @@ use holdfast_proto::ids::{NodeId, ShardId};
 use holdfast_proto::v1;
 use holdfast_proto::v1::order_request::Order;
 use holdfast_proxy::core::registration;
-use holdfast_sentinel::core::observer::{Input, NodeOrder};
+use holdfast_sentinel::control::observer::Input;
+use holdfast_sentinel::effect::NodeOrder;
 
 use super::links::Proxy;
 use super::plan::Proc;

@@ -10,7 +10,7 @@ use holdfast_proto::ids::ShardId;
 use holdfast_proto::rng::Rng;
 use holdfast_proto::v1;
 use holdfast_proto::v1::{NodeDuty, ReplicaRole};
-use holdfast_sentinel::core::metadata::copies::places;
+use holdfast_sentinel::metadata::replicas::places;
 
 use super::plan::{BEGIN, Fault, Plan, ms};
 use super::world::World;

@@ -8,9 +8,9 @@ use holdfast_proto::slot::Slot;
 use holdfast_proto::v1;
 use holdfast_proto::v1::move_step::Action;
 use holdfast_proto::v1::reshard_request::Order;
-use holdfast_sentinel::core::metadata::resharding::ReshardStep;
-use holdfast_sentinel::core::resharding::plan;
-use holdfast_sentinel::core::resharding::weights::Weights;
+use holdfast_sentinel::jobs::reshard::plan;
+use holdfast_sentinel::jobs::reshard::weights::Weights;
+use holdfast_sentinel::metadata::resharding::ReshardStep;
 
 use super::clients::TAGS;
 use super::plan::{BEGIN, Cut, Fault, Plan, Proc, ms};

@@ -7,10 +7,10 @@ use holdfast_proto::rng::Rng;
 use holdfast_proto::slot::Slot;
 use holdfast_proto::v1;
 use holdfast_proto::v1::reshard_request::Order;
-use holdfast_sentinel::core::metadata::command::{Command, SetSettings};
-use holdfast_sentinel::core::metadata::resharding::ReshardStep;
-use holdfast_sentinel::core::resharding::weights::Weights;
-use holdfast_sentinel::core::resharding::{plan, rules};
+use holdfast_sentinel::jobs::reshard::weights::Weights;
+use holdfast_sentinel::jobs::reshard::{plan, rules};
+use holdfast_sentinel::metadata::command::{Command, SetSettings};
+use holdfast_sentinel::metadata::resharding::ReshardStep;
 
 use super::clients::TAGS;
 use super::plan::{BEGIN, Cut, Fault, Plan, Proc, ms};

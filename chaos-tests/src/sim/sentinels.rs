@@ -14,20 +14,19 @@ use holdfast_proto::ids::{LogIndex, NodeId, ProxyId, RaftId, SentinelId, ShardId
 use holdfast_proto::v1;
 use holdfast_proto::v1::SentinelStanding as Standing;
 use holdfast_proto::v1::order_request::Order;
-use holdfast_sentinel::core::Now;
-use holdfast_sentinel::core::detector::{self, HEARTBEAT_INTERVAL, REFUSAL_SPACING};
-use holdfast_sentinel::core::entrance::{Entrance, Next, Place, sentinel_of};
-use holdfast_sentinel::core::group::{
+use holdfast_sentinel::control::observer::{Input, Observer, ObserverConfig};
+use holdfast_sentinel::control::proxies;
+use holdfast_sentinel::effect::{Delivery, Effect, NodeOrder};
+use holdfast_sentinel::health::detector::{self, HEARTBEAT_INTERVAL, REFUSAL_SPACING};
+use holdfast_sentinel::health::heard::Heard;
+use holdfast_sentinel::health::view::{ClusterView, Primary};
+use holdfast_sentinel::metadata::command::RegisterNode;
+use holdfast_sentinel::metadata::{Command, Metadata, Outcome};
+use holdfast_sentinel::raft::bootstrap::{Entrance, Next, Place, sentinel_of};
+use holdfast_sentinel::raft::group::{
     self, Group, GroupConfig, ProposeResult, Published, stored_snapshot,
 };
-use holdfast_sentinel::core::heard::Heard;
-use holdfast_sentinel::core::metadata::command::RegisterNode;
-use holdfast_sentinel::core::metadata::{Command, Metadata, Outcome};
-use holdfast_sentinel::core::observer::{
-    Delivery, Effect, Input, NodeOrder, Observer, ObserverConfig,
-};
-use holdfast_sentinel::core::proxies;
-use holdfast_sentinel::core::view::{ClusterView, Primary};
+use holdfast_sentinel::time::Now;
 
 use super::CLUSTER;
 use super::machine::Clock;

@@ -9,7 +9,7 @@ use holdfast_node::sim::Part;
 use holdfast_proto::ids::{LogIndex, ShardId};
 use holdfast_proto::rng::Rng;
 use holdfast_proto::v1;
-use holdfast_sentinel::core::metadata::Metadata;
+use holdfast_sentinel::metadata::Metadata;
 
 use super::archive::Archive;
 use super::clients::{Clients, Violations};
@@ -661,10 +661,7 @@ fn fixed_topology(plan: &Plan) -> v1::Topology {
             v1::ShardInfo {
                 id,
                 replicas,
-                slots: vec![holdfast_sentinel::core::metadata::shards::even_slots(
-                    id - 1,
-                    plan.shards,
-                )],
+                slots: vec![holdfast_sentinel::metadata::shards::even_slots(id - 1, plan.shards)],
                 epoch: 1,
                 ..Default::default()
             }

@@ -2,8 +2,8 @@
 
 use clap::builder::{PossibleValue, PossibleValuesParser};
 use holdfast_proto::v1::PersistenceMode;
-use holdfast_sentinel::core::metadata::copies::mode_name;
-use holdfast_sentinel::core::persistence::risk;
+use holdfast_sentinel::metadata::replicas::mode_name;
+use holdfast_sentinel::schedule::persistence::risk;
 
 const MODES: [PersistenceMode; 4] = [
     PersistenceMode::AofAlways,

@@ -10,7 +10,7 @@ use holdfast_platform::text_file;
 use holdfast_proto::sentinel_client::ClientError;
 use holdfast_proto::v1::PasswordRotation;
 use holdfast_proto::v1::access_change::Step;
-use holdfast_sentinel::core::metadata::state::date_and_time;
+use holdfast_sentinel::metadata::state::date_and_time;
 use holdfast_sentinel::reports;
 use std::path::PathBuf;
 

@@ -9,7 +9,7 @@ use holdfast_platform::clock;
 use holdfast_proto::acl;
 use holdfast_proto::v1::Credential;
 use holdfast_proto::v1::access_change::Step;
-use holdfast_sentinel::core::metadata::access::is_valid;
+use holdfast_sentinel::metadata::access::is_valid;
 use holdfast_sentinel::{input, reports};
 
 #[derive(clap::Subcommand)]

@@ -2,7 +2,7 @@
 
 use crate::cluster::ClusterArgs;
 use crate::output::say;
-use holdfast_sentinel::core::metadata::state::date_and_time;
+use holdfast_sentinel::metadata::state::date_and_time;
 use holdfast_sentinel::reports;
 
 #[derive(clap::Args)]

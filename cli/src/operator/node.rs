@@ -4,8 +4,8 @@ use crate::cluster::{ClusterAccess, ClusterArgs};
 use crate::output::say;
 use anyhow::{Context, bail};
 use holdfast_proto::v1::{NodeDuty, StatusReply};
-use holdfast_sentinel::core::checks;
 use holdfast_sentinel::reports::{jobs, names};
+use holdfast_sentinel::schedule::dry_run;
 use std::time::Duration;
 
 #[derive(clap::Subcommand)]
@@ -52,7 +52,7 @@ pub(super) async fn run(command: &NodeCommand, cluster: &ClusterArgs) -> anyhow:
             let access = cluster.access()?;
             let topology = access.topology().await?;
             let id = names::find(&topology, node).map_err(anyhow::Error::msg)?;
-            if let Some(shard) = checks::only_replica_on(&topology, id).filter(|_| !force) {
+            if let Some(shard) = dry_run::only_replica_on(&topology, id).filter(|_| !force) {
                 bail!(
                     "{node} has the only replica of shard {shard}: start it, or discard it with --force"
                 );

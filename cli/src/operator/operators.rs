@@ -9,8 +9,8 @@ use holdfast_proto::acl;
 use holdfast_proto::sentinel_client::SentinelClient;
 use holdfast_proto::v1::Operator;
 use holdfast_proto::v1::access_change::Step;
-use holdfast_sentinel::core::metadata::access::{role, role_name};
-use holdfast_sentinel::core::metadata::state::date_and_time;
+use holdfast_sentinel::metadata::access::{role, role_name};
+use holdfast_sentinel::metadata::state::date_and_time;
 use holdfast_sentinel::reports;
 
 #[derive(clap::Subcommand)]

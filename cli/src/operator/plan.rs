@@ -6,10 +6,10 @@ use crate::output::say;
 use anyhow::{Context, bail};
 use holdfast_proto::parameters::ClusterSettings;
 use holdfast_proto::v1::{ClusterSpec, PersistenceMode, SetPlanRequest, StatusReply};
-use holdfast_sentinel::core::metadata::copies::mode_name;
-use holdfast_sentinel::core::plans::{self, Named};
 use holdfast_sentinel::input;
+use holdfast_sentinel::metadata::replicas::mode_name;
 use holdfast_sentinel::reports::jobs::awaited_for_persistence;
+use holdfast_sentinel::schedule::plans::{self, Named};
 use std::time::{Duration, Instant};
 
 #[derive(clap::Args)]

@@ -7,8 +7,8 @@ use holdfast_proto::v1::{
     RecoverShardReply, RefoundSentinelsRequest, ReplicaRole, SentinelIntroduction, ShardCopy,
     Topology,
 };
-use holdfast_sentinel::core::entrance::{WAY_OUT, are_two_foundings, has_metadata};
-use holdfast_sentinel::core::metadata::state::date_and_time;
+use holdfast_sentinel::metadata::state::date_and_time;
+use holdfast_sentinel::raft::bootstrap::{WAY_OUT, are_two_foundings, has_metadata};
 use holdfast_sentinel::reports::names;
 use std::io::{BufRead, IsTerminal, Write};
 

@@ -4,7 +4,7 @@ use crate::client::Uri;
 use crate::cluster::{ClusterArgs, ClusterFile};
 use crate::output::say;
 use holdfast_platform::clock;
-use holdfast_sentinel::core::metadata::state::date_and_time;
+use holdfast_sentinel::metadata::state::date_and_time;
 use holdfast_sentinel::reports;
 use holdfast_sentinel::reports::condition::examine;
 use std::fmt::Write as _;

@@ -4,7 +4,7 @@ use crate::cluster::ClusterArgs;
 use crate::output::say;
 use anyhow::bail;
 use holdfast_proto::resp::reply::Value;
-use holdfast_sentinel::core::metadata::state::date_and_time;
+use holdfast_sentinel::metadata::state::date_and_time;
 use holdfast_sentinel::reports;
 
 #[derive(clap::Subcommand)]

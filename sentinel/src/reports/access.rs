@@ -3,7 +3,7 @@
 use holdfast_proto::v1::{AccessReply, ClusterSpec, Credential, Operator};
 use serde_json::{Value, json};
 
-use crate::core::metadata::access::{is_valid, role_name};
+use crate::metadata::access::{is_valid, role_name};
 
 /// By name.
 pub fn operators(access: &AccessReply, now_ms: u64) -> Vec<Value> {

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::condition::{self, Report};
 use super::{certificates, names};
-use crate::core::plans;
+use crate::schedule::plans;
 
 /// The whole picture.
 pub fn status(status: &StatusReply, topology: &Topology, report: &Report) -> Value {

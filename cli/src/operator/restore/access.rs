@@ -9,7 +9,7 @@ use holdfast_proto::acl::{self, User};
 use holdfast_proto::parameters::REQUIREPASS;
 use holdfast_proto::v1::access_change::Step;
 use holdfast_proto::v1::{ClusterSpec, Configuration, Credential, GroupChange, UserChange};
-use holdfast_sentinel::core::metadata::access::is_valid;
+use holdfast_sentinel::metadata::access::is_valid;
 
 const DEFAULT: &str = "default";
 /// The sentinels take 512.

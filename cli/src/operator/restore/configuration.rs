@@ -15,7 +15,7 @@ use crate::output::say;
 use anyhow::{Context, ensure};
 use holdfast_proto::v1::Configuration;
 use holdfast_proto::{parameters, placement};
-use holdfast_sentinel::core::metadata::state::date_and_time;
+use holdfast_sentinel::metadata::state::date_and_time;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 use tempfile::NamedTempFile;

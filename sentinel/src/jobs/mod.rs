@@ -1,0 +1,6 @@
+//! Long work that the leading sentinel conducts, and any successor can continue.
+
+pub mod archive;
+pub mod backup;
+pub mod reseed;
+pub mod reshard;

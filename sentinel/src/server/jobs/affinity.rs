@@ -1,0 +1,150 @@
+//! Asks the primaries how much the keys that keep meeting hold, and orders the automatic co-location rules.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use holdfast_proto::ids::ShardId;
+use holdfast_proto::placement::Placement;
+use holdfast_proto::slot::Slot;
+use holdfast_proto::v1;
+use holdfast_proto::v1::reshard_request::Order;
+
+use super::reshard::{ask, leader_time_ms, record};
+use crate::health::view::ClusterView;
+use crate::jobs::reshard::affinity::{self, Bounds, Pace};
+use crate::jobs::reshard::balancer::{AUTOMATIC, may_move_unasked};
+use crate::jobs::reshard::weights::Weights;
+use crate::jobs::reshard::{plan, rules};
+use crate::metadata::resharding::ReshardStep;
+use crate::server::shared::Sentinel;
+
+const LOOK_EVERY: Duration = Duration::from_secs(3);
+/// Slots that have automatic rules are weighed at every so many looks: once a minute.
+const LOOKS_PER_WEIGHING: u64 = 20;
+
+/// Changes the rules whenever the traffic or the data call for that.
+pub(crate) async fn run(sentinel: Arc<Sentinel>) {
+    let mut pace = Pace::default();
+    for look in (0..LOOKS_PER_WEIGHING).cycle() {
+        tokio::time::sleep(LOOK_EVERY).await;
+        let Some(now_ms) = leader_time_ms(&sentinel).filter(|ms| pace.allows(*ms)) else {
+            continue;
+        };
+        match review(&sentinel, now_ms, look == 0).await {
+            Ok(true) => pace.note(now_ms),
+            Ok(false) => {}
+            Err(reason) => tracing::debug!(reason, "the co-location rules stay as they are"),
+        }
+    }
+}
+
+/// Whether a change has begun.
+async fn review(sentinel: &Sentinel, now_ms: u64, weighs_all: bool) -> Result<bool, String> {
+    if !may_move_unasked(sentinel.observer().view(), now_ms) {
+        return Ok(false);
+    }
+    let view = sentinel.observer().view().clone();
+    let (present, settings) = (rules::present(&view.topology), view.topology.settings());
+    // An operator has aborted that change, and is to say how it ends.
+    if present.rules().iter().any(|rule| rule.is_partial() && !rule.is_automatic) {
+        return Ok(false);
+    }
+    let (mut wanted, bounds) =
+        (present.completed(), Bounds::of(settings.maxmemory, view.topology.shards.len()));
+    let automatic = wanted.rules().iter().filter(|rule| rule.is_automatic && weighs_all);
+    for slot in automatic.map(|rule| rule.slot).collect::<BTreeSet<_>>() {
+        if weigh(sentinel, &view, &wanted, slot).await? > bounds.kept {
+            wanted = affinity::dissolve(&wanted, slot);
+        }
+    }
+    let wanted = with_habits(sentinel, &view, wanted, bounds).await?;
+    let request = v1::ReshardRequest {
+        order: Some(Order::SetRules(wanted.describe())),
+        bytes_per_second: settings.rebalance_rate,
+        nonce: now_ms,
+        ..Default::default()
+    };
+    let Some(mut plan) = plan::plan(&view, &request, &Weights::default())? else {
+        return Ok(false);
+    };
+    plan.resharding.purpose.insert_str(0, AUTOMATIC);
+    record(sentinel, ReshardStep::Begin(plan)).await.map(|()| true)
+}
+
+/// `rules`, and those for the keys that keep meeting and fit.
+pub(crate) async fn with_habits(
+    sentinel: &Sentinel,
+    view: &ClusterView,
+    mut rules: Placement,
+    bounds: Bounds,
+) -> Result<Placement, String> {
+    sentinel.traffic().obstacle(&view.topology).map_or(Ok(()), Err)?;
+    let habits = sentinel.traffic().habits();
+    for habit in habits {
+        let Some((joined, slot)) = affinity::join(&rules, &habit) else { continue };
+        if weigh(sentinel, view, &joined, slot).await? <= bounds.joined {
+            rules = joined;
+        } else {
+            sentinel.traffic().note_too_large(habit);
+        }
+    }
+    Ok(rules)
+}
+
+/// The rules that an operator's order leads to, unless a shard lacks the room for them.
+pub(crate) async fn for_operator(
+    sentinel: &Sentinel,
+    view: &ClusterView,
+    text: &str,
+) -> Result<Placement, String> {
+    sentinel.traffic().obstacle(&view.topology).map_or(Ok(()), Err)?;
+    let (mut wanted, present) =
+        (Placement::parse(text)?.completed(), rules::present(&view.topology));
+    if view.topology.settings().rebalance_rate > 0 {
+        wanted = affinity::beside_automatic(wanted, &present);
+    }
+    let changed = present.differences(&wanted);
+    let added = wanted.rules().iter().filter(|rule| changed.contains(&&rule.subject));
+    let mut coming = BTreeMap::new();
+    for slot in added.map(|rule| rule.slot).collect::<BTreeSet<_>>() {
+        let Some(home) = rules::owner(&view.topology, slot) else { continue };
+        let bytes: &mut u64 = coming.entry(home.id).or_default();
+        let parts = weigh_by_shard(sentinel, view, &wanted, slot).await?;
+        *bytes += parts.iter().filter(|(shard, _)| *shard != home.id()).map(bytes_of).sum::<u64>();
+        rules::check_room(view, home, *bytes)?;
+    }
+    Ok(wanted)
+}
+
+/// The bytes that a slot would have under these rules, unless that is about to change.
+async fn weigh(
+    sentinel: &Sentinel,
+    view: &ClusterView,
+    rules: &Placement,
+    slot: Slot,
+) -> Result<u64, String> {
+    let parts = weigh_by_shard(sentinel, view, rules, slot).await?;
+    if parts.iter().any(|(_, reply)| reply.filling) {
+        return Err("a restore or import has not finished".to_owned());
+    }
+    Ok(parts.iter().map(bytes_of).sum())
+}
+
+fn bytes_of((_, reply): &(ShardId, v1::OrderReply)) -> u64 {
+    reply.weights.iter().map(|weight| weight.bytes).sum()
+}
+
+async fn weigh_by_shard(
+    sentinel: &Sentinel,
+    view: &ClusterView,
+    rules: &Placement,
+    slot: Slot,
+) -> Result<Vec<(ShardId, v1::OrderReply)>, String> {
+    let silent = |shard| format!("no primary of shard {shard:#} answers: see `holdfast status`");
+    let mut parts = Vec::new();
+    for question in Weights::questions_about(view, slot, &rules.describe()).map_err(silent)? {
+        parts.push((question.shard, ask(sentinel, &question).await.map_err(silent)?));
+    }
+    Ok(parts)
+}

@@ -1,0 +1,12 @@
+//! The shell around the cores: threads, sockets and files. Its tasks meet in [`shared`].
+
+pub(crate) mod ages;
+pub(crate) mod certificates;
+pub(crate) mod heartbeats;
+pub(crate) mod inputs;
+pub(crate) mod jobs;
+pub(crate) mod orders;
+pub(crate) mod raft;
+pub(crate) mod recall;
+pub(crate) mod shared;
+pub(crate) mod twin;

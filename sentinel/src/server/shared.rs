@@ -1,0 +1,268 @@
+//! What the tasks of a sentinel share: the core behind a lock that nobody keeps while he waits, and
+//! the means to carry out its effects.
+
+use holdfast_proto::ids::{NodeId, SentinelId, ShardId};
+use std::collections::BTreeMap;
+use std::error::Error as _;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use holdfast_platform::clock;
+use holdfast_platform::mtls::grpc;
+use holdfast_proto::v1;
+use tokio::sync::{Notify, oneshot, watch};
+
+use super::certificates;
+use super::heartbeats::Sight;
+use super::orders::{Addressee, Orders};
+use super::raft::handle::MetadataGroup;
+use super::recall::Reminder;
+use crate::config::Config;
+use crate::control::observer::{Input, Observer, ObserverConfig};
+use crate::effect::{Delivery, Effect, NodeOrder};
+use crate::jobs::archive::Archivist;
+use crate::jobs::backup::Conductor;
+use crate::jobs::reshard::drafts::Drafts;
+use crate::jobs::reshard::traffic::Traffic;
+use crate::metadata::Command;
+use crate::metadata::command::RecordFailover;
+use crate::time::now;
+
+/// What came of a planned hand-over.
+type HandedOver = Result<v1::FailoverReport, String>;
+
+/// An operator who waits for one.
+struct Waiting {
+    shard: ShardId,
+    author: String,
+    done: oneshot::Sender<HandedOver>,
+}
+
+/// Figures for `/metrics`.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Counters {
+    pub(crate) failovers: u64,
+    pub(crate) last_failover_ms: f64,
+    pub(crate) transfers: u64,
+    pub(crate) opinions_sent: u64,
+    pub(crate) archive_gaps: u64,
+}
+
+/// One per process.
+pub(crate) struct Sentinel {
+    pub(crate) config: Config,
+    pub(crate) cluster_id: Bytes,
+    pub(crate) secret: Bytes,
+    pub(crate) group: MetadataGroup,
+    pub(crate) orders: Arc<Orders>,
+    pub(crate) sight: Arc<Sight>,
+    /// The core was told something: it may want to be woken earlier.
+    pub(crate) stepped: Notify,
+    pub(crate) reminder: Reminder,
+    /// [`Observer::is_behind`].
+    pub(crate) is_behind: watch::Sender<bool>,
+    observer: Mutex<Observer>,
+    conductor: Mutex<Conductor>,
+    archivist: Mutex<Archivist>,
+    drafts: Mutex<Drafts>,
+    traffic: Mutex<Traffic>,
+    operators: Mutex<BTreeMap<u64, Waiting>>,
+    last_ticket: AtomicU64,
+    counters: Mutex<Counters>,
+}
+
+impl Sentinel {
+    pub(crate) fn new(
+        config: Config,
+        secret: Bytes,
+        group: MetadataGroup,
+        orders: Arc<Orders>,
+        sight: Arc<Sight>,
+    ) -> Self {
+        let cluster_id = Bytes::copy_from_slice(&config.cluster_id.0);
+        let observer = ObserverConfig {
+            sentinels: config.sentinels(),
+            founding_nodes: config.founding_nodes() as usize,
+            ..ObserverConfig::new(SentinelId(config.id), cluster_id.clone(), config.spec())
+        };
+        Self {
+            observer: Mutex::new(Observer::new(now(), observer)),
+            conductor: Mutex::default(),
+            archivist: Mutex::default(),
+            drafts: Mutex::default(),
+            traffic: Mutex::default(),
+            cluster_id,
+            orders,
+            config,
+            secret,
+            group,
+            sight,
+            stepped: Notify::new(),
+            reminder: Reminder::default(),
+            is_behind: watch::Sender::new(false),
+            operators: Mutex::default(),
+            last_ticket: AtomicU64::new(0),
+            counters: Mutex::default(),
+        }
+    }
+
+    pub(crate) fn observer(&self) -> MutexGuard<'_, Observer> {
+        lock(&self.observer)
+    }
+
+    /// Of the backup under way. Never to be locked before the observer.
+    pub(crate) fn conductor(&self) -> MutexGuard<'_, Conductor> {
+        lock(&self.conductor)
+    }
+
+    /// Of the logs' archive. Never to be locked before the observer.
+    pub(crate) fn archivist(&self) -> MutexGuard<'_, Archivist> {
+        lock(&self.archivist)
+    }
+
+    pub(crate) fn drafts(&self) -> MutexGuard<'_, Drafts> {
+        lock(&self.drafts)
+    }
+
+    pub(crate) fn traffic(&self) -> MutexGuard<'_, Traffic> {
+        lock(&self.traffic)
+    }
+
+    pub(crate) fn counters(&self) -> MutexGuard<'_, Counters> {
+        lock(&self.counters)
+    }
+
+    /// Tells the core something and carries out what it wants.
+    pub(crate) fn step(self: &Arc<Self>, input: Input) {
+        let mut effects = Vec::new();
+        let mut observer = self.observer();
+        observer.step(self.sight.now(), input, &mut effects);
+        let is_behind = observer.is_behind();
+        self.is_behind.send_if_modified(|was| std::mem::replace(was, is_behind) != is_behind);
+        drop(observer);
+        effects.into_iter().for_each(|effect| self.perform(effect));
+        self.stepped.notify_one();
+    }
+
+    /// A planned hand-over, by order of an operator.
+    pub(crate) async fn hand_over(
+        self: &Arc<Self>,
+        author: String,
+        shard: ShardId,
+        to_node: NodeId,
+    ) -> HandedOver {
+        let ticket = self.last_ticket.fetch_add(1, Ordering::Relaxed);
+        let (sender, done) = oneshot::channel();
+        lock(&self.operators).insert(ticket, Waiting { shard, author, done: sender });
+        self.step(Input::HandOver { ticket, shard, to_node });
+        done.await.unwrap_or_else(|_| Err("the sentinel ends".to_owned()))
+    }
+
+    pub(crate) fn perform(self: &Arc<Self>, effect: Effect) {
+        match effect {
+            Effect::Share { opinion, with } => self.share(&opinion, &with),
+            Effect::Order(order) => self.order(order),
+            Effect::GiveWay => self.group.give_way(),
+            // It is asked for again.
+            Effect::Propose(command) if self.awaits_operator(&command) => {}
+            Effect::Propose(command) => self.record(command),
+            Effect::HandedOver { ticket, result } => {
+                if let Some(operator) = lock(&self.operators).remove(&ticket) {
+                    // He may have given up.
+                    let _ = operator.done.send(result);
+                }
+            }
+        }
+    }
+
+    fn share(self: &Arc<Self>, opinion: &v1::SentinelOpinion, with: &[SentinelId]) {
+        for member in self.config.members.iter().filter(|m| with.contains(&SentinelId(m.id))) {
+            let (sentinel, member) = (Arc::clone(self), member.clone());
+            let (secret, unix_us) = (self.secret.clone(), clock::wall_us());
+            let tls = certificates::own(&self.orders.mtls);
+            let opinion = v1::SentinelOpinion { secret, tls, unix_us, ..opinion.clone() };
+            self.counters().opinions_sent += 1;
+            tokio::spawn(async move {
+                if let Ok(theirs) = sentinel.orders.share_opinion(&member.api_addr, opinion).await {
+                    sentinel.orders.check_answerer(&member, theirs.sentinel);
+                    sentinel.sight.heard_sentinel(&theirs);
+                    sentinel.step(Input::Opinion(theirs));
+                }
+            });
+        }
+    }
+
+    fn order(self: &Arc<Self>, order: NodeOrder) {
+        let sentinel = Arc::clone(self);
+        tokio::spawn(async move {
+            let reply = match sentinel.addressee(order.node) {
+                Some(addr) => sentinel.orders.order(&addr, &order).await,
+                None => Err(tonic::Status::not_found("its address is not known")),
+            };
+            let delivery = reply.as_ref().err().map_or(Delivery::Arrived, delivery);
+            sentinel.observer().note_delivery(clock::monotonic(), &order, delivery);
+            // Those have the data of clients in them.
+            if !matches!(order.order, v1::order_request::Order::MoveSlots(_)) {
+                tracing::debug!(?order, ?reply, "request answered");
+            }
+            sentinel.step(Input::Answered(order, reply.ok().map(Box::new)));
+        });
+    }
+
+    fn record(&self, command: Command) {
+        let mut author = String::new();
+        if let Command::RecordFailover(RecordFailover { report: Some(report), .. }) = &command {
+            let mut counters = self.counters();
+            if report.planned {
+                counters.transfers += 1;
+                // Only one of a shard is under way at a time.
+                let operators = lock(&self.operators);
+                let operator =
+                    operators.values().find(|waiting| waiting.shard == ShardId(report.shard));
+                author = operator.map(|waiting| waiting.author.clone()).unwrap_or_default();
+            } else {
+                counters.failovers += 1;
+                counters.last_failover_ms = report.elected_ms;
+            }
+        }
+        let group = self.group.clone();
+        tokio::spawn(async move {
+            if let Err(error) = group.propose_for(author, command).await {
+                tracing::info!(%error, "change not made");
+            }
+        });
+    }
+
+    /// See [`Reminder::forbids`].
+    pub(crate) fn awaits_operator(&self, command: &Command) -> bool {
+        self.reminder.forbids(command, &self.group.published().topology)
+    }
+
+    /// Where a node takes orders.
+    pub(crate) fn addressee(&self, node: NodeId) -> Option<Addressee> {
+        let topology = self.group.published().topology;
+        let info = topology.nodes.iter().find(|n| n.id() == node)?;
+        (!info.control_addr.is_empty()).then(|| Addressee::of(info))
+    }
+
+    /// The api address of the leader of the sentinels, if it is known.
+    pub(crate) fn leader_addr(&self) -> Option<String> {
+        let leader = self.group.published().leader?;
+        let member = self.config.members.iter().find(|m| m.id == leader.0)?;
+        Some(member.api_addr.clone())
+    }
+}
+
+fn delivery(error: &tonic::Status) -> Delivery {
+    if error.code() == tonic::Code::DeadlineExceeded {
+        return Delivery::Unanswered;
+    }
+    // The addressee's own refusals have neither.
+    let is_astray = error.source().is_some() || error.metadata().contains_key(grpc::NODE_HEADER);
+    if is_astray { Delivery::Astray } else { Delivery::Arrived }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
