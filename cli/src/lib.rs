@@ -1,34 +1,42 @@
 //! The `holdfast` command: a whole cluster on this machine (`up`), each process of a real deployment
 //! (`node`, `sentinel`, `proxy`), the operator's commands, and a load generator (`bench`).
 //!
-//! [`client`] and [`cluster`] are used by the chaos tests too.
+//! In reading order; each module imports only from those above it.
+//!
+//! | Module | Contents |
+//! | --- | --- |
+//! | [`client`], [`cluster`] | A Redis client, and access to a cluster's sentinels. The chaos tests use both too |
+//! | `deployment` | Certificates and configuration files, and `init` |
+//! | `process` | `node`, `sentinel`, `proxy` and `health` |
+//! | `load` | Writes keys into a cluster, for imports and restores |
+//! | `import` | `import` and `compare` |
+//! | `operator` | The verbs that inspect or change a cluster |
+//! | `backup` | `backup`, `snapshot` and `restore` |
+//! | `up`, `bench`, `help` | A cluster on this machine; the load generator; completions and manual pages |
 
 #![forbid(unsafe_code)]
 
+mod backup;
 mod bench;
-mod claim;
 pub mod client;
 pub mod cluster;
-mod daemon;
+mod commands;
 mod deployment;
-mod evictions;
-mod examples;
-mod fill;
-mod format_1;
-mod health;
+mod help;
 mod import;
-mod init;
 mod load;
-mod log_output;
 mod operator;
 mod output;
+mod process;
 mod progress;
-mod shell;
 mod up;
 
-use clap::{FromArgMatches as _, Parser};
+use clap::{CommandFactory as _, FromArgMatches as _, Parser};
 pub use deployment::authority::Authority;
 pub use deployment::certificates::create as create_certificates;
+use deployment::init;
+use help::{examples, shell};
+use process::{daemon, health};
 
 /// A Redis-compatible, highly available, sharded in-memory store behind one TLS URI.
 #[derive(Parser)]
@@ -56,7 +64,7 @@ enum Command {
     Completion(shell::CompletionArgs),
     Man(shell::ManArgs),
     #[command(flatten)]
-    Operator(operator::OperatorCommand),
+    Operator(commands::OperatorCommand),
 }
 
 #[derive(clap::Args)]
@@ -64,13 +72,16 @@ struct NodeArgs {
     #[command(flatten)]
     daemon: Option<daemon::DaemonArgs>,
     #[command(subcommand)]
-    command: Option<operator::NodeCommand>,
+    command: Option<operator::node::NodeCommand>,
+}
+
+fn command() -> clap::Command {
+    examples::add_to(Cli::command())
 }
 
 /// Runs the command line; a failure is one line on standard error and exit code 1.
 pub fn main() {
-    let cli = Cli::from_arg_matches(&examples::command().get_matches())
-        .unwrap_or_else(|error| error.exit());
+    let cli = Cli::from_arg_matches(&command().get_matches()).unwrap_or_else(|error| error.exit());
     // These three write files that other users need, such as `tls/ca.crt`, and protect their secrets one by one.
     if !matches!(cli.command, Command::Up(_) | Command::Init(_) | Command::Man(_)) {
         holdfast_platform::private::restrict_new_files();
@@ -78,7 +89,7 @@ pub fn main() {
     let result = match &cli.command {
         Command::Up(args) => up::run(args),
         Command::Node(args) => match (&args.command, &args.daemon) {
-            (Some(command), _) => operator::run_node(command, &cli.cluster),
+            (Some(command), _) => commands::run_node(command, &cli.cluster),
             (None, Some(daemon)) => daemon::node(daemon),
             (None, None) => Err(anyhow::anyhow!("give --config FILE to run a node")),
         },
@@ -88,11 +99,11 @@ pub fn main() {
         Command::Init(args) => init::run(args),
         Command::Health(args) => health::run(args),
         Command::Completion(args) => {
-            shell::completion(args);
+            shell::completion(args, command());
             Ok(())
         }
-        Command::Man(args) => shell::man(args),
-        Command::Operator(command) => operator::run(command, &cli.cluster),
+        Command::Man(args) => shell::man(args, command()),
+        Command::Operator(command) => commands::run(command, &cli.cluster),
     };
     if let Err(error) = result {
         eprintln!("holdfast: {}", output::harmless(&format!("{error:#}")));

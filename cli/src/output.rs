@@ -1,6 +1,8 @@
 //! What commands print. Whoever reads may stop reading (`holdfast status | head -1`): that ends the
 //! command, and is no error.
 
+use comfy_table::Table;
+use comfy_table::presets::NOTHING;
 use std::fmt::{Arguments, Write as _};
 use std::io::{ErrorKind, Write};
 
@@ -34,6 +36,18 @@ pub(crate) fn harmless(text: &str) -> String {
         }
     }
     shown
+}
+
+/// Unlike `eprint!` it bears a closed terminal and a full disk: the end of `up` is that of the cluster.
+pub(crate) fn show(text: Arguments<'_>) {
+    let _ = std::io::stderr().write_fmt(text);
+}
+
+/// Columns without lines: quiet to read, easy to cut.
+pub(crate) fn table<const N: usize>(header: [&str; N]) -> Table {
+    let mut table = Table::new();
+    table.load_style(NOTHING).set_header(header);
+    table
 }
 
 #[cfg(test)]

@@ -16,6 +16,9 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+/// Long, because every client needs a copy of the authority's certificate.
+pub(super) const AUTHORITY_DAYS: u32 = 10 * 365;
+
 /// The certificates of all authorities that are trusted.
 pub(crate) const TRUSTED: &str = "internal-ca.crt";
 /// The key, then the certificate, of the one that signs.
@@ -165,8 +168,7 @@ fn authority_params(key: &KeyPair) -> CertificateParams {
     params.distinguished_name.push(DnType::CommonName, name);
     params.not_before = date_time_ymd(1970, 1, 1);
     // The processes do not check the dates of a trusted authority, so its end stops nothing.
-    params.not_after =
-        params.not_before + end_of(clock::wall_ms() / 1000, super::certificates::AUTHORITY_DAYS);
+    params.not_after = params.not_before + end_of(clock::wall_ms() / 1000, AUTHORITY_DAYS);
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
     params

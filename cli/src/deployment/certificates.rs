@@ -20,8 +20,6 @@ pub(super) const AUTHORITY_NAME: &str = "Holdfast cluster authority";
 pub(crate) const PROXY_NAME: &str = "Holdfast proxy";
 pub(crate) const DASHBOARD_NAME: &str = "Holdfast dashboard";
 
-/// Long, because every client needs a copy of the authority's certificate.
-pub(super) const AUTHORITY_DAYS: u32 = 10 * 365;
 /// Apple's systems refuse server certificates that are valid for more than 825 days.
 pub(crate) const SERVER_DAYS: u32 = 2 * 365;
 /// For clients whose clocks are behind.
@@ -88,7 +86,7 @@ pub(super) fn set_validity(params: &mut CertificateParams, now_s: u64, end_s: u6
 pub(super) fn authority_params(now_s: u64) -> anyhow::Result<CertificateParams> {
     let mut params = CertificateParams::new(Vec::<String>::new())?;
     params.distinguished_name.push(DnType::CommonName, AUTHORITY_NAME);
-    set_validity(&mut params, now_s, end_s(now_s, AUTHORITY_DAYS));
+    set_validity(&mut params, now_s, end_s(now_s, super::authority::AUTHORITY_DAYS));
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     Ok(params)

@@ -34,7 +34,7 @@ pub(crate) fn renew_all(root: &Path, now_s: u64, days: u32) -> anyhow::Result<Ve
     let mut written = Vec::new();
     if signer.end_s < certificates::end_s(now_s, days) {
         let mut params = certificates::authority_params(now_s)?;
-        let days = days.max(certificates::AUTHORITY_DAYS);
+        let days = days.max(super::authority::AUTHORITY_DAYS);
         signer.end_s = certificates::end_s(now_s, days);
         certificates::set_validity(&mut params, now_s, signer.end_s);
         let (path, extended) = (root.join("tls").join(CA_CERT), params.self_signed(&signer.key)?);

@@ -1,8 +1,8 @@
 //! Commands to the cluster one at a time, each of which may be executed twice, but not after a later one.
 
 use super::primaries::Info;
-use crate::claim::Lost;
 use crate::client::{CertificateRefused, Connection};
+use crate::load::claim::Lost;
 use crate::load::{FENCE, PASSING, RETRY_PAUSE, Target};
 use anyhow::{Context, bail};
 use holdfast_proto::resp::reply::Value;
@@ -230,7 +230,7 @@ fn passes(answer: &Value) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::claim::tests::TakenOver;
+    use crate::load::claim::tests::TakenOver;
 
     #[tokio::test]
     async fn nothing_is_written_for_an_import_that_was_taken_over() {

@@ -27,11 +27,11 @@ mod stream;
 mod transfer;
 
 use crate::cluster::ClusterArgs;
-use crate::fill;
+use crate::cluster::present_spec;
 use crate::load::Target;
-use crate::operator::present_spec;
+use crate::load::fill;
 use crate::output::say;
-use crate::up::StopSignal;
+use crate::process::stop_signal::StopSignal;
 use anyhow::{Context, bail, ensure};
 use caller::Caller;
 use file::Options;

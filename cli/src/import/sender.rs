@@ -2,8 +2,8 @@
 
 use super::marks::{FAILED, StreamId};
 use super::queues::{Part, Transaction};
-use crate::claim::Lost;
 use crate::client::Connection;
+use crate::load::claim::Lost;
 use crate::load::{FENCE, RETRY_PAUSE, Target, passes};
 use anyhow::{Context, anyhow, bail};
 use holdfast_proto::resp::reply::Value;
@@ -264,8 +264,8 @@ fn describe(transaction: &Transaction, answer: &Value) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::claim::tests::TakenOver;
     use crate::client::Uri;
+    use crate::load::claim::tests::TakenOver;
     use bytes::BytesMut;
     use holdfast_proto::resp::reply::decode;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};

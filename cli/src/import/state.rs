@@ -5,8 +5,8 @@ use super::lineage::{Lineage, Server};
 use super::marks::{OWN, StreamId};
 use super::queues::Place;
 use super::source::Known;
-use crate::fill::{Setbacks, is_out_of_memory};
 use crate::load::FENCE;
+use crate::load::fill::{Setbacks, is_out_of_memory};
 use anyhow::{Context, ensure};
 use holdfast_platform::clock;
 use std::collections::BTreeMap;
@@ -45,7 +45,7 @@ impl Phase {
 
 /// The fields of the key [`StreamId::state`] in database 0.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct State {
+pub(crate) struct State {
     pub(super) stream: StreamId,
     /// The slots of the source, if it is one of a cluster.
     pub(super) slots: String,
@@ -299,7 +299,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_state_that_another_process_has_taken_meanwhile_is_not_written_over() {
-        let cluster = crate::claim::tests::TakenOver::start().await;
+        let cluster = crate::load::claim::tests::TakenOver::start().await;
         let mut caller = Caller::new(std::sync::Arc::clone(&cluster.target));
         let state = State { owner: "me".to_owned(), ..State::default() };
         assert!(state.write_over(&mut caller, None).await.is_err());

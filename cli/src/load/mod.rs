@@ -2,6 +2,9 @@
 //! again whole, which does no harm.
 
 mod batches;
+pub(crate) mod claim;
+pub(crate) mod evictions;
+pub(crate) mod fill;
 mod pieces;
 mod shard_map;
 mod target;
@@ -11,7 +14,7 @@ pub(crate) use shard_map::ShardMap;
 pub(crate) use target::{FENCE, OUTAGE_MAX, PASSING, RETRY_PAUSE, Target, call, passes};
 
 use crate::client::Connection;
-use crate::fill::MARK;
+use crate::load::fill::MARK;
 use anyhow::{Context, anyhow};
 use batches::{Batch, Batches};
 use holdfast_engine::rdb::{FileKey, kind};

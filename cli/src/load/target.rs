@@ -1,11 +1,11 @@
 //! The cluster that keys are loaded into, and commands that are sent until it has answered them.
 
+use super::claim::{Claim, Lost};
+use super::evictions::Tally;
 use super::{Key, ShardMap, lossy};
-use crate::claim::{Claim, Lost};
 use crate::client::{CallError, CertificateRefused, ClientTls, Connection, Endpoint, Uri};
 use crate::cluster::ClusterArgs;
-use crate::evictions::Tally;
-use crate::operator::present_uris;
+use crate::cluster::uris::present_uris;
 use anyhow::{Context, anyhow, bail, ensure};
 use holdfast_platform::clock;
 use holdfast_proto::migration::LOADER_NAME;
@@ -36,7 +36,7 @@ pub(crate) struct Target {
     /// Its user may not send `MRESTORE`, or it is still of an older version.
     pub(super) lacks_mrestore: AtomicBool,
     tally: Mutex<Tally>,
-    /// A key of the data that has the name of this process's [`MARK`](crate::fill::MARK), and so is stored last.
+    /// A key of the data that has the name of this process's [`MARK`](super::fill::MARK), and so is stored last.
     pub(super) deferred: Mutex<Option<Key>>,
 }
 

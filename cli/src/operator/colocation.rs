@@ -17,7 +17,7 @@ pub(crate) enum ColocationCommand {
     Set { rules: String },
 }
 
-pub(super) async fn run(command: &ColocationCommand, cluster: &ClusterArgs) -> anyhow::Result<()> {
+pub(crate) async fn run(command: &ColocationCommand, cluster: &ClusterArgs) -> anyhow::Result<()> {
     let access = cluster.access()?;
     if let ColocationCommand::Set { rules } = command {
         return set(&access, rules, if cluster.json { Voice::Silent } else { Voice::Text }).await;
@@ -46,7 +46,7 @@ fn to_json(rule: &Rule) -> serde_json::Value {
 }
 
 /// Returns when the rules hold.
-pub(super) async fn set(access: &ClusterAccess, rules: &str, voice: Voice) -> anyhow::Result<()> {
+pub(crate) async fn set(access: &ClusterAccess, rules: &str, voice: Voice) -> anyhow::Result<()> {
     let rules = Placement::parse(rules).map_err(anyhow::Error::msg)?.completed().describe();
     // Every slot leads to the only shard, which stores keys by their names: none has to move.
     if access.topology().await?.shards.len() <= 1 {

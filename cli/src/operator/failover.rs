@@ -13,7 +13,7 @@ pub(crate) struct FailoverArgs {
     to: Option<String>,
 }
 
-pub(super) async fn run(args: &FailoverArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
+pub(crate) async fn run(args: &FailoverArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
     let access = cluster.access()?;
     let topology = access.topology().await?;
     let to = args.to.as_deref().map_or(Ok(0), |name| names::find(&topology, name));

@@ -45,7 +45,7 @@ pub(crate) struct DrainArgs {
 /// Between two looks at how it goes.
 const LOOK_PAUSE: Duration = Duration::from_millis(300);
 
-pub(super) async fn run(command: &NodeCommand, cluster: &ClusterArgs) -> anyhow::Result<()> {
+pub(crate) async fn run(command: &NodeCommand, cluster: &ClusterArgs) -> anyhow::Result<()> {
     match command {
         NodeCommand::Drain(args) => drain(args, cluster).await,
         NodeCommand::Remove { node, force } => {

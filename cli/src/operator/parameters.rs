@@ -1,10 +1,10 @@
 //! `holdfast parameters`: the cluster's settings, by the names of redis.conf.
 
-use crate::cluster::ClusterArgs;
+use crate::cluster::{ClusterArgs, present_spec};
 use crate::output::say;
 use anyhow::{Context, bail};
 use holdfast_proto::parameters::{self, Scope};
-use holdfast_proto::{glob, placement, v1};
+use holdfast_proto::{glob, placement};
 use holdfast_sentinel::input;
 use std::collections::BTreeMap;
 
@@ -24,10 +24,10 @@ pub(crate) enum ParametersCommand {
     },
 }
 
-pub(super) async fn run(command: &ParametersCommand, cluster: &ClusterArgs) -> anyhow::Result<()> {
+pub(crate) async fn run(command: &ParametersCommand, cluster: &ClusterArgs) -> anyhow::Result<()> {
     match command {
         ParametersCommand::Get { pattern } => {
-            let spec = present(cluster).await?;
+            let spec = present_spec(cluster).await?;
             let found: BTreeMap<&str, String> = parameters::all()
                 .filter(|p| {
                     !matches!(p.scope, Scope::Fixed | Scope::Hint)
@@ -67,9 +67,4 @@ pub(super) async fn run(command: &ParametersCommand, cluster: &ClusterArgs) -> a
         }
     }
     Ok(())
-}
-
-/// The specification and settings of the cluster now.
-pub(crate) async fn present(cluster: &ClusterArgs) -> anyhow::Result<v1::ClusterSpec> {
-    cluster.access()?.topology().await?.spec.context("the cluster is not bootstrapped yet")
 }

@@ -87,7 +87,7 @@ fn mode(text: &str) -> Result<PersistenceMode, String> {
     found.ok_or_else(|| "it is none, rdb, aof-everysec or aof-always".to_owned())
 }
 
-pub(super) async fn run(args: &PlanArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
+pub(crate) async fn run(args: &PlanArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
     let Some(PlanCommand::Set(args)) = &args.command else {
         let status = cluster.access()?.status().await?;
         let spec = status.topology.as_ref().and_then(|topology| topology.spec.clone());
@@ -97,7 +97,7 @@ pub(super) async fn run(args: &PlanArgs, cluster: &ClusterArgs) -> anyhow::Resul
     set(args, cluster).await
 }
 
-pub(super) async fn resize(args: &ResizeArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
+pub(crate) async fn resize(args: &ResizeArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
     let what = What { memory: Some(args.memory), ..What::default() };
     set(&SetArgs { what, dry_run: args.dry_run }, cluster).await
 }

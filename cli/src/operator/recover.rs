@@ -34,7 +34,7 @@ pub(crate) struct RecoverArgs {
     lost: Vec<String>,
 }
 
-pub(super) async fn run(args: &RecoverArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
+pub(crate) async fn run(args: &RecoverArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
     if args.what == SENTINELS {
         anyhow::ensure!(!args.from_backups, "--from-backups is for a shard");
         anyhow::ensure!(!args.from_checkpoint, "--from-checkpoint is for a shard");
@@ -191,7 +191,7 @@ async fn set_aside(
 }
 
 fn print_shard(shard: u32, found: &RecoverShardReply, topology: &Topology) {
-    let mut table = super::table(["replica on", "last entry", "last write (UTC)"]);
+    let mut table = crate::output::table(["replica on", "last entry", "last write (UTC)"]);
     for copy in &found.copies {
         let mut name = names::name(topology, copy.node);
         if found.put_back.contains(&copy.node) {
@@ -437,7 +437,7 @@ fn best_sentinel(asked: &Asked, lost: &[String]) -> Result<(String, u64), String
 }
 
 fn print_sentinels(asked: &Asked) {
-    let mut table = super::table(["sentinel", "data", "last entry", "last change (UTC)"]);
+    let mut table = crate::output::table(["sentinel", "data", "last entry", "last change (UTC)"]);
     for (addr, said) in asked {
         let row = match said {
             None => ["does not answer".to_owned(), String::new(), String::new()],

@@ -15,7 +15,7 @@ pub(crate) enum ReplicaCommand {
     },
 }
 
-pub(super) async fn run(command: &ReplicaCommand, cluster: &ClusterArgs) -> anyhow::Result<()> {
+pub(crate) async fn run(command: &ReplicaCommand, cluster: &ClusterArgs) -> anyhow::Result<()> {
     match command {
         ReplicaCommand::Restart { shard, node } => {
             let access = cluster.access()?;

@@ -95,7 +95,7 @@ pub(crate) struct RebalanceArgs {
 
 /// How progress is told.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Voice {
+pub(crate) enum Voice {
     Text,
     /// One object a line.
     Json,
@@ -123,7 +123,7 @@ fn slots(text: &str) -> Result<SlotRange, String> {
     Ok(SlotRange { first: number(first)?, last: number(last)? })
 }
 
-pub(super) async fn run(command: &ShardCommand, cluster: &ClusterArgs) -> anyhow::Result<()> {
+pub(crate) async fn run(command: &ShardCommand, cluster: &ClusterArgs) -> anyhow::Result<()> {
     match command {
         ShardCommand::Add { count, how } => begin(Order::AddShards(*count), how, cluster).await,
         ShardCommand::Remove { shards, how } => {
@@ -151,7 +151,7 @@ pub(super) async fn run(command: &ShardCommand, cluster: &ClusterArgs) -> anyhow
     }
 }
 
-pub(super) async fn rebalance(args: &RebalanceArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
+pub(crate) async fn rebalance(args: &RebalanceArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
     let order = if args.by_load { Order::RebalanceLoad(true) } else { Order::Rebalance(true) };
     begin(order, &args.how, cluster).await
 }

@@ -48,7 +48,7 @@ struct Process {
     config: PathBuf,
 }
 
-pub(super) async fn run(args: &UpgradeArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
+pub(crate) async fn run(args: &UpgradeArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
     let (access, limit) = (cluster.access()?, Duration::from_secs(args.timeout.into()));
     let mut processes = if args.check { Vec::new() } else { processes(&cluster.path())? };
     // Two would find the cluster whole at the same moment, and stop two nodes.

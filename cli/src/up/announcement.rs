@@ -3,9 +3,9 @@
 use super::layout::{self, BACKUP_KEY, BACKUPS, Layout};
 use super::{UpArgs, backup_dir};
 use crate::client::Uri;
+use crate::cluster::uris::with_present_password;
 use crate::deployment::certificates::CA_CERT;
 use crate::deployment::persistence;
-use crate::operator::with_present_password;
 use crate::output::say;
 use holdfast_proto::v1;
 use std::time::Duration;

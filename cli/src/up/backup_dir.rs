@@ -4,8 +4,8 @@
 //! data directory's path: a cluster that replaces a deleted one finds its predecessor's backups and key.
 
 use super::layout::{BACKUP_KEY, BACKUPS};
-use super::status_line::show;
 use crate::deployment::{backup_keys, files, tree};
+use crate::output::show;
 use anyhow::Context;
 use holdfast_platform::private;
 use std::fs;

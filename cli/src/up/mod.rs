@@ -17,6 +17,8 @@ use crate::cluster::{ClusterAccess, ClusterFile};
 use crate::deployment::authority::Authority;
 use crate::deployment::certificates::{self, CA_CERT, SERVER_CERT};
 use crate::deployment::{authority, configs, files, persistence, renewal};
+use crate::output::show;
+use crate::process::stop_signal::StopSignal;
 use anyhow::{Context, bail};
 use holdfast_platform::folder_lock::FolderLock;
 use holdfast_platform::mtls::Mode;
@@ -29,7 +31,7 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use supervisor::Process;
-use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::signal::unix::{SignalKind, signal};
 
 /// Start a whole cluster on this machine and print its URI.
 #[derive(clap::Args, Debug, Clone)]
@@ -152,7 +154,7 @@ impl UpArgs {
 }
 
 pub(crate) fn run(args: &UpArgs) -> anyhow::Result<()> {
-    crate::format_1::refuse_cluster(&args.data_dir)?;
+    crate::deployment::format_1::refuse_cluster(&args.data_dir)?;
     let mut directories = std::fs::read_dir(&args.data_dir).into_iter().flatten().flatten();
     let needs_bridge = directories.any(|it| holdfast_node::needs_bridge(&it.path()));
     if args.needs_bridge {
@@ -256,7 +258,7 @@ fn prepare_backups(args: &UpArgs, layout: &Layout) -> anyhow::Result<()> {
     match backup_dir::link(data_dir, args.backup_dir.as_deref(), layout.backup_store.is_none()) {
         Ok(()) => {}
         // An existing cluster must start.
-        Err(error) if was_used => status_line::show(format_args!(
+        Err(error) if was_used => show(format_args!(
             "holdfast: backups stay in the data directory and would be lost with it; name another location with --backup-dir ({error:#})\n\
              "
         )),
@@ -283,7 +285,7 @@ fn renew_certificates(data_dir: &Path, internal: bool) {
         renewal::renew_due(data_dir, certificates::now_s())
     };
     if let Err(error) = renew() {
-        status_line::show(format_args!("holdfast: certificates are not renewed: {error:#}\n"));
+        show(format_args!("holdfast: certificates are not renewed: {error:#}\n"));
     }
 }
 
@@ -368,28 +370,6 @@ async fn live(
                 status.say("stopping");
                 return Ok(());
             }
-        }
-    }
-}
-
-/// SIGINT or SIGTERM.
-pub(crate) struct StopSignal {
-    interrupt: Signal,
-    terminate: Signal,
-}
-
-impl StopSignal {
-    pub(crate) fn new() -> anyhow::Result<Self> {
-        Ok(Self {
-            interrupt: signal(SignalKind::interrupt())?,
-            terminate: signal(SignalKind::terminate())?,
-        })
-    }
-
-    pub(crate) async fn wait(&mut self) {
-        tokio::select! {
-            _ = self.interrupt.recv() => {}
-            _ = self.terminate.recv() => {}
         }
     }
 }

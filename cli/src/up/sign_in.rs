@@ -2,7 +2,7 @@
 
 use crate::cluster::ClusterAccess;
 use crate::deployment::files;
-use crate::operator;
+use crate::operator::access::operators;
 use holdfast_platform::text_file;
 use std::path::Path;
 
@@ -18,8 +18,7 @@ pub(crate) async fn token(data_dir: &Path, access: &ClusterAccess) -> anyhow::Re
     }
     let token = files::random_hex::<32>();
     files::write_secret(&path, token.as_bytes())?;
-    let created =
-        operator::create_operator(access.client(), NAME, "cluster-admin", &token, 0).await;
+    let created = operators::create(access.client(), NAME, "cluster-admin", &token, 0).await;
     if created.is_err() {
         // So that the next start tries again.
         let _ = std::fs::remove_file(&path);

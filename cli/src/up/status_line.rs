@@ -2,9 +2,10 @@
 
 use super::supervisor::{Death, Process};
 use crate::cluster::ClusterAccess;
+use crate::output::show;
 use holdfast_proto::v1::NodeHealth;
 use holdfast_sentinel::reports::names::name;
-use std::io::{IsTerminal, Write};
+use std::io::IsTerminal;
 
 /// One line that is redrawn in place on a terminal, and events above it.
 pub(crate) struct StatusLine {
@@ -67,9 +68,4 @@ impl StatusLine {
             primaries.join(" · "),
         ));
     }
-}
-
-/// Unlike `eprint!` it bears a closed terminal and a full disk: the end of `up` is that of the cluster.
-pub(super) fn show(text: std::fmt::Arguments<'_>) {
-    let _ = std::io::stderr().write_fmt(text);
 }

@@ -1,6 +1,6 @@
 //! Runs the cluster's processes and starts each again when it dies.
 
-use super::status_line::show;
+use crate::output::show;
 use anyhow::Context;
 use holdfast_platform::socket::FOLDER_VARIABLE;
 use rustix::process::{Pid, Signal, kill_process};

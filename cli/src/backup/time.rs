@@ -1,0 +1,72 @@
+//! Moments as people write them.
+
+use super::spelling;
+use anyhow::Context;
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
+
+/// Time zone for input and output.
+#[derive(clap::Args, Clone, Debug)]
+pub(crate) struct ZoneArgs {
+    /// The time zone of what is given and shown, like `Europe/Berlin` [default: UTC].
+    #[arg(long, value_name = "NAME")]
+    zone: Option<String>,
+}
+
+impl ZoneArgs {
+    fn zone(&self) -> anyhow::Result<TimeZone> {
+        let Some(name) = &self.zone else { return Ok(TimeZone::UTC) };
+        let unknown = || format!("there is no time zone '{name}'; names are like Europe/Berlin");
+        TimeZone::get(name).with_context(unknown)
+    }
+
+    /// Unix time in ms of a time in any of the [spellings](spelling).
+    pub(crate) fn parse(&self, text: &str) -> anyhow::Result<u64> {
+        let moment = spelling::parse(text, &self.zone()?)?;
+        u64::try_from(moment.as_millisecond()).context("that is too long ago")
+    }
+
+    /// A moment, to the millisecond.
+    pub(crate) fn show(&self, unix_ms: u64) -> String {
+        let zone = self.zone().unwrap_or(TimeZone::UTC);
+        let time = i64::try_from(unix_ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
+        let show =
+            |time: Timestamp| time.to_zoned_datetime(zone).strftime("%F %T.%3f %Z").to_string();
+        time.map_or_else(|| format!("{unix_ms} ms"), show)
+    }
+}
+
+pub(crate) fn now_ms() -> u64 {
+    holdfast_platform::clock::wall_ms()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_are_those_of_the_zone() {
+        let berlin = ZoneArgs { zone: Some("Europe/Berlin".to_owned()) };
+        let utc = ZoneArgs { zone: None };
+        let expected = utc.parse("2026-12-17 13:05").unwrap();
+        assert_eq!(berlin.parse("2026-12-17 14:05").unwrap(), expected);
+        assert_eq!(berlin.parse("2026-12-17T13:05:00Z").unwrap(), expected);
+        assert_eq!(berlin.parse("2026-12-17 14:05:00.250").unwrap(), expected + 250);
+        assert_eq!(berlin.show(expected), "2026-12-17 14:05:00.000 CET");
+        let twice = berlin.parse("2026-10-25 02:30").unwrap_err().to_string();
+        assert!(twice.contains("twice"), "{twice}");
+        assert!(utc.parse("yesterday").is_err());
+    }
+
+    #[test]
+    fn what_is_shown_is_taken_back() {
+        // The first two are the same time of day in Berlin, before and after the clocks go back.
+        for unix_ms in [1_792_888_200_250, 1_792_891_800_250, 1_797_512_700_001] {
+            for zone in ["UTC", "Europe/Berlin", "America/Chicago", "Asia/Kathmandu", "Asia/Dubai"]
+            {
+                let zone = ZoneArgs { zone: Some(zone.to_owned()) };
+                assert_eq!(zone.parse(&zone.show(unix_ms)).unwrap(), unix_ms, "{zone:?}");
+            }
+        }
+    }
+}

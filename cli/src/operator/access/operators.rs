@@ -1,0 +1,104 @@
+//! `holdfast operators`: who may use the dashboard and the HTTP API.
+
+use crate::cluster::ClusterArgs;
+use crate::deployment::files::random_hex;
+use crate::operator::span;
+use crate::output::say;
+use holdfast_platform::clock;
+use holdfast_proto::acl;
+use holdfast_proto::sentinel_client::SentinelClient;
+use holdfast_proto::v1::Operator;
+use holdfast_proto::v1::access_change::Step;
+use holdfast_sentinel::metadata::access::{role, role_name};
+use holdfast_sentinel::metadata::state::date_and_time;
+use holdfast_sentinel::reports;
+
+#[derive(clap::Subcommand)]
+pub(crate) enum OperatorsCommand {
+    /// Show who has access, and until when.
+    List,
+    /// Create an operator. Prints a token, which is not shown again.
+    Create {
+        /// Name of a person or a program, recorded in the events that it causes.
+        name: String,
+        /// What it may do: `viewer` looks; `connector` also sees addresses and names of credentials, but no password; `dba-operator` also fails over,
+        /// changes settings and users; `cluster-admin` does everything.
+        #[arg(long, default_value = "viewer",
+              value_parser = ["viewer", "connector", "dba-operator", "cluster-admin"])]
+        role: String,
+        /// How long the token is good: `12h`, `90d`, or `always`.
+        #[arg(long = "for", value_name = "TIME", default_value = "90d", value_parser = span::parse)]
+        span: span::Span,
+    },
+    /// Delete an operator and revoke its token.
+    Delete { name: String },
+}
+
+pub(crate) async fn run(command: &OperatorsCommand, cluster: &ClusterArgs) -> anyhow::Result<()> {
+    let access = cluster.access()?;
+    match command {
+        OperatorsCommand::List => {
+            let reply = access.client().access().await?;
+            let now_ms = clock::wall_ms();
+            if cluster.json {
+                say!("{}", serde_json::Value::from(reports::operators(&reply, now_ms)));
+                return Ok(());
+            }
+            let mut table = crate::output::table(["operator", "role", "until (UTC)"]);
+            for operator in &reply.operators {
+                let role = role_name(operator.role()).to_owned();
+                table.add_row([
+                    operator.name.clone(),
+                    role,
+                    span::end(operator.expires_ms, now_ms),
+                ]);
+            }
+            say!("{table}");
+        }
+        OperatorsCommand::Create { name, role, span } => {
+            let token = random_hex::<32>();
+            let expires_ms = span.after(access.client().time_ms(clock::wall_ms()).await?);
+            create(access.client(), name, role, &token, expires_ms).await?;
+            if cluster.json {
+                let value = serde_json::json!({ "name": name, "role": role, "token": token });
+                say!("{value}");
+                return Ok(());
+            }
+            say!("token      {token}");
+            if expires_ms != 0 {
+                say!("until      {} UTC", date_and_time(expires_ms));
+            }
+            for address in cluster.file()?.dashboards {
+                say!("dashboard  {address}/#{token}");
+            }
+        }
+        OperatorsCommand::Delete { name } => {
+            access.client().change_access(Step::DeleteOperator(name.clone())).await?;
+            if cluster.json {
+                say!("{}", serde_json::json!({ "name": name, "deleted": true }));
+            } else {
+                say!("{name} has no access any more");
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The sentinels only learn the token's hash.
+pub(crate) async fn create(
+    sentinels: &SentinelClient,
+    name: &str,
+    role_name: &str,
+    token: &str,
+    expires_ms: u64,
+) -> anyhow::Result<()> {
+    let operator = Operator {
+        name: name.to_owned(),
+        role: role(role_name).unwrap_or_default().into(),
+        token_sha256: acl::hash(token.as_bytes()),
+        expires_ms,
+        ..Operator::default()
+    };
+    sentinels.change_access(Step::CreateOperator(operator)).await?;
+    Ok(())
+}
