@@ -9,6 +9,7 @@
 mod apply_lag;
 mod catch_up;
 mod group;
+mod groups;
 mod proposal;
 mod scrubs;
 mod shard_clock;
@@ -21,6 +22,7 @@ pub(crate) use group::{Group, recovery_of};
 use crate::shared::NodeShared;
 use crate::shared::loops::Told;
 use crate::shared::messages::{HostEvent, ToConsensus};
+use groups::Groups;
 use holdfast_consensus::log::writer::LogWriterHandle;
 use holdfast_consensus::transport::{TransportEvents, TransportHandle};
 use holdfast_consensus::{LogWrite, Outputs};
@@ -163,7 +165,7 @@ impl Shell {
 
 pub(crate) struct ConsensusLoop {
     shell: Shell,
-    groups: BTreeMap<ShardId, Group>,
+    groups: Groups,
     retired: Ranges,
     ticks: Ticks,
     /// Empty between turns; kept for its memory.
@@ -174,7 +176,7 @@ impl ConsensusLoop {
     pub(crate) fn new(shell: Shell) -> Self {
         Self {
             shell,
-            groups: BTreeMap::new(),
+            groups: Groups::default(),
             retired: Ranges::default(),
             ticks: Ticks::new(clock::instant() + TICK, TICK),
             outputs: Outputs::default(),
@@ -186,7 +188,7 @@ impl Turn for ConsensusLoop {
     type Input = ToConsensus;
 
     fn deadline(&self) -> Instant {
-        let Some(wake) = self.groups.values().filter_map(|group| group.due_at).min() else {
+        let Some(wake) = self.groups.active().filter_map(|group| group.due_at).min() else {
             return self.ticks.due();
         };
         let wait = wake.saturating_sub(clock::monotonic());
@@ -210,7 +212,10 @@ impl Turn for ConsensusLoop {
         // silence of the leader.
         let at = clock::instant();
         let ticks = self.ticks.take(at);
-        for group in self.groups.values_mut() {
+        if ticks > 0 {
+            self.groups.wake_all();
+        }
+        for group in self.groups.active_mut() {
             if ticks > 0 {
                 group.tick(now, &self.shell, &self.retired);
                 (1..ticks).for_each(|_| group.replica.make_up_tick(now));
@@ -222,7 +227,8 @@ impl Turn for ConsensusLoop {
         self.flush(now);
         self.shell.let_executors_run();
         self.shell.replies.flush();
-        if self.groups.values().all(Group::is_at_rest) {
+        self.groups.settle();
+        if self.groups.active().all(Group::is_at_rest) {
             self.ticks.rest(clock::instant(), clock::until_next(BEAT));
         } else {
             self.ticks.rouse(at);
@@ -245,7 +251,7 @@ impl ConsensusLoop {
                 return;
             }
             for (shard, number) in persisted {
-                let Some(group) = self.groups.get_mut(&shard) else { continue };
+                let Some(group) = self.groups.touch(shard) else { continue };
                 group.replica.persisted(now, number);
                 group.go_on(now, &mut self.shell, &mut self.outputs);
             }
@@ -254,7 +260,7 @@ impl ConsensusLoop {
 
     fn handle(&mut self, now: Duration, input: ToConsensus) {
         match input {
-            ToConsensus::Writes(chunk) => match touch(&mut self.groups, chunk.shard) {
+            ToConsensus::Writes(chunk) => match self.groups.touch(chunk.shard) {
                 Some(group) => group.take_writes(&mut self.shell, chunk),
                 None => group::refuse_chunk(&mut self.shell.replies, &chunk),
             },
@@ -273,7 +279,7 @@ impl ConsensusLoop {
             ToConsensus::ReadIndex { shard, token } => {
                 self.with(shard, |group, _| group.replica.request_read(now, token));
             }
-            ToConsensus::Progress { shard, question } => match touch(&mut self.groups, shard) {
+            ToConsensus::Progress { shard, question } => match self.groups.touch(shard) {
                 Some(group) => group.answer_progress(now, &mut self.shell, question),
                 None => {
                     let replies = &mut self.shell.replies;
@@ -299,12 +305,9 @@ impl ConsensusLoop {
                 }
                 self.shell.places = places;
             }
-            ToConsensus::Open(parts) => {
-                let group = Group::new(*parts);
-                self.groups.insert(group.shard(), group);
-            }
+            ToConsensus::Open(parts) => self.groups.insert(Group::new(*parts)),
             ToConsensus::Close { shard, done } => {
-                if let Some(mut group) = self.groups.remove(&shard) {
+                if let Some(mut group) = self.groups.remove(shard) {
                     group.close(&mut self.shell);
                 }
                 // The host may be gone.
@@ -322,7 +325,7 @@ impl ConsensusLoop {
             ToConsensus::FetchFailed { shard, index } => {
                 self.with(shard, |group, _| group.replica.install_failed(now, index));
             }
-            ToConsensus::Order { shard, order, asker } => match touch(&mut self.groups, shard) {
+            ToConsensus::Order { shard, order, asker } => match self.groups.touch(shard) {
                 Some(group) => group.order(now, &self.shell, order, asker),
                 // The asker may have given up.
                 None => drop(asker.send(None)),
@@ -332,18 +335,19 @@ impl ConsensusLoop {
     }
 
     fn with(&mut self, shard: ShardId, act: impl FnOnce(&mut Group, &mut Shell)) {
-        if let Some(group) = touch(&mut self.groups, shard) {
+        if let Some(group) = self.groups.touch(shard) {
             act(group, &mut self.shell);
         }
     }
 
     fn take_topology(&mut self, now: Duration, topology: &v1::Topology) {
-        self.groups.values_mut().for_each(Group::touch);
+        self.groups.wake_all();
+        self.groups.active_mut().for_each(Group::touch);
         if let Some(spec) = &topology.spec {
-            self.groups.values_mut().for_each(|g| g.follow_persistence(spec.persistence()));
+            self.groups.active_mut().for_each(|g| g.follow_persistence(spec.persistence()));
         }
         for shard in &topology.shards {
-            let Some(group) = self.groups.get_mut(&ShardId(shard.id)) else { continue };
+            let Some(group) = self.groups.touch(ShardId(shard.id)) else { continue };
             group.follow_recovery(now, shard);
         }
         self.shell.places = topology
@@ -358,13 +362,6 @@ impl ConsensusLoop {
         let level = u16::try_from(topology.level).unwrap_or(u16::MAX);
         self.shell.level = level.min(self.shell.node.level).max(EXECUTE_FIRST);
     }
-}
-
-/// A group that is about to be told something, and goes on at the end of this turn.
-fn touch(groups: &mut BTreeMap<ShardId, Group>, shard: ShardId) -> Option<&mut Group> {
-    let group = groups.get_mut(&shard)?;
-    group.touch();
-    Some(group)
 }
 
 /// What the transport tells goes to the consensus loop.

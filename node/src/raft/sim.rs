@@ -49,6 +49,6 @@ impl ConsensusLoop {
     }
 
     pub(crate) fn replica(&self, shard: ShardId) -> Option<&Replica> {
-        self.groups.get(&shard).map(|group| &group.replica)
+        self.groups.get(shard).map(|group| &group.replica)
     }
 }
