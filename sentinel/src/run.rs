@@ -20,24 +20,21 @@ use holdfast_proto::v1::sentinel_server::SentinelServer;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
-use crate::api::grpc::Service;
-use crate::api::grpc::roles;
+use crate::api::grpc::{Service, roles};
 use crate::api::{self, metrics};
 use crate::config::Config;
 use crate::health::detector::HEARTBEAT_INTERVAL;
 use crate::raft::group::Published;
 use crate::server::ages::{self, Ages};
 use crate::server::heartbeats::{Identity, Sight, watch_nodes};
-use crate::server::jobs::{archive, backup, expiry};
 use crate::server::orders::Orders;
 use crate::server::raft::data_dir::Folder;
 use crate::server::raft::driver::Driver;
 use crate::server::raft::handle::{INPUTS_MAX, Input, MetadataGroup};
-use crate::server::raft::peers;
-use crate::server::raft::peers::Peers;
+use crate::server::raft::peers::{self, Peers};
 use crate::server::raft::pulse::Pulse;
 use crate::server::shared::Sentinel;
-use crate::server::{inputs, twin};
+use crate::server::{inputs, jobs, recall, twin};
 
 /// Put aside on the disk for when it fills up: votes, and thousands of changes of the metadata.
 const RESERVE_BYTES: u64 = 4 << 20;
@@ -134,13 +131,8 @@ async fn serve(
     let sentinel = Arc::new(Sentinel::new(config, secret, group, orders, sight));
     tokio::spawn(inputs::run(Arc::clone(&sentinel)));
     tokio::spawn(ages::run(Arc::clone(&sentinel)));
-    tokio::spawn(backup::run(Arc::clone(&sentinel)));
-    tokio::spawn(crate::server::jobs::reshard::run(Arc::clone(&sentinel)));
-    tokio::spawn(crate::server::jobs::affinity::run(Arc::clone(&sentinel)));
-    tokio::spawn(expiry::run(sentinel.group.clone(), Arc::clone(&sentinel.sight)));
-    tokio::spawn(crate::server::recall::run(Arc::clone(&sentinel)));
-    tokio::spawn(archive::run(Arc::clone(&sentinel)));
-    tokio::spawn(crate::server::jobs::configuration::run(Arc::clone(&sentinel)));
+    tokio::spawn(recall::run(Arc::clone(&sentinel)));
+    jobs::start(&sentinel);
     if let Some(listener) = metrics {
         let (sentinel, group) = (Arc::clone(&sentinel), sentinel.group.clone());
         let metrics = move || std::future::ready(metrics::render(&sentinel));

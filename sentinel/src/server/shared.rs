@@ -196,10 +196,10 @@ impl Sentinel {
     fn order(self: &Arc<Self>, order: NodeOrder) {
         let sentinel = Arc::clone(self);
         tokio::spawn(async move {
-            let reply = match sentinel.addressee(order.node) {
-                Some(addr) => sentinel.orders.order(&addr, &order).await,
-                None => Err(tonic::Status::not_found("its address is not known")),
-            };
+            let reply = async {
+                sentinel.orders.order(&sentinel.known_addressee(order.node)?, &order).await
+            }
+            .await;
             let delivery = reply.as_ref().err().map_or(Delivery::Arrived, delivery);
             sentinel.observer().note_delivery(clock::monotonic(), &order, delivery);
             // Those have the data of clients in them.
@@ -244,6 +244,45 @@ impl Sentinel {
         let topology = self.group.published().topology;
         let info = topology.nodes.iter().find(|n| n.id() == node)?;
         (!info.control_addr.is_empty()).then(|| Addressee::of(info))
+    }
+
+    /// The same, for a request that fails without.
+    pub(crate) fn known_addressee(&self, node: NodeId) -> Result<Addressee, tonic::Status> {
+        let unknown =
+            || tonic::Status::not_found(format!("the address of node {node:#} is not known"));
+        self.addressee(node).ok_or_else(unknown)
+    }
+
+    /// A live node with a store for backups: one with few primaries, and after each failure the next.
+    pub(crate) fn node_with_store(
+        &self,
+        topology: &v1::Topology,
+        failures: u32,
+    ) -> Option<Addressee> {
+        let observer = self.observer();
+        let is_able =
+            |node: &&v1::NodeInfo| node.stores_backups && observer.view().is_live(node.id());
+        let mut nodes: Vec<_> = topology.nodes.iter().filter(is_able).collect();
+        let leads = |id| topology.shards.iter().filter(|shard| shard.primary_node == id).count();
+        nodes.sort_by_key(|node| (leads(node.id), node.id));
+        Some(Addressee::of(nodes[(failures as usize).checked_rem(nodes.len())?]))
+    }
+
+    /// What the cluster's clocks show; `None` while they do not agree.
+    pub(crate) fn agreed_ms(&self) -> Option<u64> {
+        Some(self.sight.time_us() / 1000).filter(|ms| *ms > 0)
+    }
+
+    /// The same, or else this machine's clock.
+    pub(crate) fn unix_ms(&self) -> u64 {
+        self.agreed_ms().unwrap_or_else(clock::wall_ms)
+    }
+
+    /// Proposes a job's change. If that fails, its next step finds the change due again.
+    pub(crate) async fn propose(&self, command: Command) {
+        if let Err(error) = self.group.propose(command).await {
+            tracing::info!(%error, "change not made");
+        }
     }
 
     /// The api address of the leader of the sentinels, if it is known.

@@ -10,13 +10,15 @@ use holdfast_proto::slot::Slot;
 use holdfast_proto::v1;
 use holdfast_proto::v1::reshard_request::Order;
 
-use super::reshard::{ask, leader_time_ms, record};
+use super::runner::{Job, Next};
+use super::survey::{ask, record};
 use crate::health::view::ClusterView;
 use crate::jobs::reshard::affinity::{self, Bounds, Pace};
 use crate::jobs::reshard::balancer::{AUTOMATIC, may_move_unasked};
 use crate::jobs::reshard::weights::Weights;
 use crate::jobs::reshard::{plan, rules};
 use crate::metadata::resharding::ReshardStep;
+use crate::raft::group::Published;
 use crate::server::shared::Sentinel;
 
 const LOOK_EVERY: Duration = Duration::from_secs(3);
@@ -24,18 +26,23 @@ const LOOK_EVERY: Duration = Duration::from_secs(3);
 const LOOKS_PER_WEIGHING: u64 = 20;
 
 /// Changes the rules whenever the traffic or the data call for that.
-pub(crate) async fn run(sentinel: Arc<Sentinel>) {
-    let mut pace = Pace::default();
-    for look in (0..LOOKS_PER_WEIGHING).cycle() {
-        tokio::time::sleep(LOOK_EVERY).await;
-        let Some(now_ms) = leader_time_ms(&sentinel).filter(|ms| pace.allows(*ms)) else {
-            continue;
-        };
-        match review(&sentinel, now_ms, look == 0).await {
-            Ok(true) => pace.note(now_ms),
-            Ok(false) => {}
-            Err(reason) => tracing::debug!(reason, "the co-location rules stay as they are"),
+#[derive(Default)]
+pub(super) struct AutomaticRules {
+    pace: Pace,
+    looks: u64,
+}
+
+impl Job for AutomaticRules {
+    async fn step(&mut self, sentinel: &Arc<Sentinel>, _: &Published) -> Next {
+        self.looks += 1;
+        if let Some(now_ms) = sentinel.agreed_ms().filter(|ms| self.pace.allows(*ms)) {
+            match review(sentinel, now_ms, self.looks.is_multiple_of(LOOKS_PER_WEIGHING)).await {
+                Ok(true) => self.pace.note(now_ms),
+                Ok(false) => {}
+                Err(reason) => tracing::debug!(reason, "the co-location rules stay as they are"),
+            }
         }
+        Next::After(LOOK_EVERY)
     }
 }
 

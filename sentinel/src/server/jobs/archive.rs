@@ -1,14 +1,13 @@
-//! Carries the orders to archive the shards' logs to the nodes while this sentinel leads.
+//! Carries the orders to archive the shards' logs to the nodes.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_platform::clock;
 use holdfast_proto::v1;
-use tokio::time::sleep;
 use tonic::Status;
 
-use super::backup::unix_ms;
+use super::runner::{Job, Next};
 use crate::jobs::archive::{Archivist, Order};
 use crate::raft::group::Published;
 use crate::server::shared::Sentinel;
@@ -16,25 +15,26 @@ use crate::server::shared::Sentinel;
 /// Between two looks at what is due.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
-/// Runs as long as the sentinel.
-pub(crate) async fn run(sentinel: Arc<Sentinel>) {
-    let has_work = |group: &Published| group.leads && group.topology.has_store();
-    let mut published = sentinel.group.watch();
-    loop {
-        sleep(clock::until_next(LOOK_EVERY)).await;
-        let group = sentinel.group.published();
-        if has_work(&group) {
-            step(&sentinel, &group);
-        } else {
-            *sentinel.archivist() = Archivist::default();
-            if published.wait_for(has_work).await.is_err() {
-                return;
-            }
+/// Its state is the sentinel's [`Archivist`], which others read.
+#[derive(Default)]
+pub(super) struct LogArchive;
+
+impl Job for LogArchive {
+    async fn step(&mut self, sentinel: &Arc<Sentinel>, group: &Published) -> Next {
+        if !group.topology.has_store() {
+            self.end(sentinel);
+            return Next::OnChange;
         }
+        send_orders(sentinel, group);
+        Next::After(clock::until_next(LOOK_EVERY))
+    }
+
+    fn end(&mut self, sentinel: &Arc<Sentinel>) {
+        *sentinel.archivist() = Archivist::default();
     }
 }
 
-fn step(sentinel: &Arc<Sentinel>, group: &Published) {
+fn send_orders(sentinel: &Arc<Sentinel>, group: &Published) {
     let settings = group.topology.settings();
     let interval = Some(settings.backup_log_interval).filter(|seconds| *seconds > 0);
     let interval = interval.map(Duration::from_secs);
@@ -50,23 +50,17 @@ fn step(sentinel: &Arc<Sentinel>, group: &Published) {
             let answer = answer.map_err(|status| status.message().to_owned());
             sentinel.counters().archive_gaps +=
                 u64::from(answer.as_ref().is_ok_and(|reply| reply.gap));
-            let unix_ms = unix_ms(&sentinel).unwrap_or_else(clock::wall_ms);
+            let unix_ms = sentinel.unix_ms();
             let event = sentinel.archivist().answered(clock::monotonic(), unix_ms, &order, answer);
-            if let Some(event) = event
-                && let Err(error) = sentinel.group.propose(event).await
-            {
-                tracing::info!(%error, "an event about the archive is not recorded");
+            if let Some(event) = event {
+                sentinel.propose(event).await;
             }
         });
     }
 }
 
 async fn carry_out(sentinel: &Sentinel, order: &Order) -> Result<v1::ArchiveLogReply, Status> {
-    let address = |node| {
-        let unknown = || Status::not_found(format!("the address of node {node:#} is not known"));
-        sentinel.addressee(node).ok_or_else(unknown)
-    };
-    let (primary, shard) = (address(order.primary)?, order.shard);
+    let (primary, shard) = (sentinel.known_addressee(order.primary)?, order.shard);
     let served = sentinel.orders.served_index(&primary, shard).await?;
     let (archived_index, archived_term) = order.archived;
     let request = v1::ArchiveLogRequest {
@@ -77,7 +71,8 @@ async fn carry_out(sentinel: &Sentinel, order: &Order) -> Result<v1::ArchiveLogR
         until_ms: served.unix_ms,
         ..Default::default()
     };
-    let reply = sentinel.orders.archive_log(&address(order.node)?, request).await?;
+    let reply =
+        sentinel.orders.archive_log(&sentinel.known_addressee(order.node)?, request).await?;
     for other in &order.others {
         let keep = v1::ArchiveLogRequest {
             shard: shard.0,
@@ -86,7 +81,7 @@ async fn carry_out(sentinel: &Sentinel, order: &Order) -> Result<v1::ArchiveLogR
             ..Default::default()
         };
         // Who does not hear it may drop what is archived already.
-        if let Ok(address) = address(*other) {
+        if let Ok(address) = sentinel.known_addressee(*other) {
             let _ = sentinel.orders.archive_log(&address, keep).await;
         }
     }

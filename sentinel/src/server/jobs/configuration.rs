@@ -1,17 +1,12 @@
-//! Has a node archive users and settings after they have changed, while this sentinel leads: a restore after a total loss must not
-//! bring back the passwords of the last full backup.
+//! Has a node archive users and settings after they have changed: a restore after a total loss must not bring back the
+//! passwords of the last full backup.
 
+use super::runner::{Job, Next};
+use crate::raft::group::Published;
+use crate::server::shared::Sentinel;
+use holdfast_proto::v1;
 use std::sync::Arc;
 use std::time::Duration;
-
-use holdfast_platform::clock;
-use holdfast_proto::v1;
-use tokio::time::sleep;
-
-use super::backup::{reader, unix_ms};
-use crate::raft::group::Published;
-use crate::server::orders::Addressee;
-use crate::server::shared::Sentinel;
 
 /// Between two attempts, unless the log is archived more often. Changes that come faster share an object.
 const PAUSE: Duration = Duration::from_secs(5);
@@ -33,47 +28,42 @@ pub(crate) fn of(group: &Published, time_ms: u64) -> v1::Configuration {
     }
 }
 
-/// Runs until the metadata group's thread has ended.
-pub(crate) async fn run(sentinel: Arc<Sentinel>) {
-    let mut published = sentinel.group.watch();
-    // Without its time.
-    let mut archived = None;
-    let mut failures = 0;
-    loop {
-        let group = published.borrow_and_update().clone();
-        let interval = Duration::from_secs(group.topology.settings().backup_log_interval);
-        let archives = group.leads
-            && group.topology.has_store()
-            && !group.topology.shards.is_empty()
-            && !interval.is_zero();
-        let present = archives.then(|| of(&group, 0));
-        if present.is_none() || present == archived {
-            // Another leader may archive a later one meanwhile.
-            archived = present;
-            if published.changed().await.is_err() {
-                return;
-            }
-            continue;
+#[derive(Default)]
+pub(super) struct ConfigurationArchive {
+    /// Without its time.
+    archived: Option<v1::Configuration>,
+    failures: u32,
+}
+
+impl Job for ConfigurationArchive {
+    async fn step(&mut self, sentinel: &Arc<Sentinel>, group: &Published) -> Next {
+        let topology = &group.topology;
+        let interval = Duration::from_secs(topology.settings().backup_log_interval);
+        let archives = topology.has_store() && !topology.shards.is_empty() && !interval.is_zero();
+        let present = archives.then(|| of(group, 0));
+        if present.is_none() || present == self.archived {
+            self.archived = present;
+            return Next::OnChange;
         }
-        match archive(&sentinel, &group, failures).await {
-            Ok(()) => (archived, failures) = (present, 0),
+        match archive(sentinel, group, self.failures).await {
+            Ok(()) => *self = Self { archived: present, failures: 0 },
             Err(reason) => {
                 // A store that is away is in the status already, for the log's sake.
-                if failures % 100 == 2 {
+                if self.failures % 100 == 2 {
                     tracing::warn!(reason, "users and settings are not archived");
                 }
-                failures += 1;
+                self.failures += 1;
             }
         }
-        sleep(PAUSE.min(interval)).await;
+        Next::After(PAUSE.min(interval))
     }
 }
 
 /// After each failure another node is asked.
 async fn archive(sentinel: &Sentinel, group: &Published, failures: u32) -> Result<(), String> {
-    let node = reader(sentinel.observer().view(), &group.topology, failures).map(Addressee::of);
-    let node = node.ok_or("no node with a store is up")?;
-    let changed = of(group, unix_ms(sentinel).unwrap_or_else(clock::wall_ms));
+    let node =
+        sentinel.node_with_store(&group.topology, failures).ok_or("no node with a store is up")?;
+    let changed = of(group, sentinel.unix_ms());
     let archived = sentinel.orders.archive_configuration(&node, changed).await;
     archived.map(drop).map_err(|status| status.message().to_owned())
 }

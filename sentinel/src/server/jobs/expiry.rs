@@ -1,32 +1,26 @@
-//! Ends named passwords at their time, while this sentinel leads.
+//! Ends named passwords at their time.
 
+use super::runner::{Job, Next};
+use crate::metadata::Command;
+use crate::raft::group::Published;
+use crate::server::shared::Sentinel;
+use holdfast_platform::clock;
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_platform::beats::Alarm;
-
-use crate::metadata::Command;
-use crate::server::heartbeats::Sight;
-use crate::server::raft::handle::MetadataGroup;
-
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// Runs as long as the process.
-pub(crate) async fn run(group: MetadataGroup, sight: Arc<Sight>) {
-    let mut published = group.watch();
-    let mut alarm = Alarm::new();
-    while published.wait_for(|group| group.leads).await.is_ok() {
-        alarm.until_next(LOOK_EVERY).await;
-        if !group.leads() {
-            continue;
-        }
-        // Not by this machine's clock: what has ended does not come back. Without a majority it is 0.
-        let due = group.published().metadata.access().due(sight.time_us() / 1000);
-        if let Some(change) = due
-            && let Err(error) = group.propose(Command::ChangeAccess(change)).await
+#[derive(Default)]
+pub(super) struct CredentialExpiry;
+
+impl Job for CredentialExpiry {
+    async fn step(&mut self, sentinel: &Arc<Sentinel>, group: &Published) -> Next {
+        // Not by this machine's clock alone: what has ended does not come back.
+        if let Some(change) =
+            sentinel.agreed_ms().and_then(|now_ms| group.metadata.access().due(now_ms))
         {
-            // The next look finds it again.
-            tracing::info!(%error, "the end of a credential is not recorded");
+            sentinel.propose(Command::ChangeAccess(change)).await;
         }
+        Next::After(clock::until_next(LOOK_EVERY))
     }
 }
