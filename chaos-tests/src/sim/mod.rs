@@ -2,7 +2,7 @@
 //!
 //! The parts are the real ones: `holdfast_node::sim` runs a node's consensus loop, executors, link
 //! reader and answers; the replicas with their raft logs and leases, the engine and its checkpoints
-//! are in it; `holdfast_proxy::core` is a proxy worker; `holdfast_sentinel::core` is what sentinels
+//! are in it; `holdfast_proxy::core` is a proxy worker; `holdfast_sentinel::control` is what sentinels
 //! decide. Simulated are what surrounds them: network, disks, clocks, threads, processes. See
 //! docs/testing.md.
 //!

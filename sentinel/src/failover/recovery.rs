@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use holdfast_proto::v1;
 
+use crate::health::quorum::{all_voters, is_majority, is_member, memberships};
 use crate::health::view::{ClusterView, HEARD_WITHIN};
 use crate::metadata::command::RecoverShard;
 
@@ -402,33 +403,10 @@ pub(crate) fn knowledge(status: &v1::ReplicaStatus) -> (bool, u64) {
     (!status.replays, status.commit_index)
 }
 
-/// Whose votes a leader with this replica's log needs, one after the other.
-pub(crate) fn memberships(status: &v1::ReplicaStatus) -> impl Iterator<Item = &v1::Membership> {
-    status.membership.iter().chain(&status.pending_memberships)
-}
-
-/// Of both sets in a joint state.
-fn all_voters(members: &v1::Membership) -> impl Iterator<Item = RaftId> {
-    members.voters.iter().chain(&members.voters_outgoing).map(|id| RaftId(*id))
-}
-
-fn is_member(members: &v1::Membership, raft_id: u64) -> bool {
-    members.voters.contains(&raft_id) || members.voters_outgoing.contains(&raft_id)
-}
-
 /// It may know of a committed entry that the `best` voter lacks, and must not follow that one then.
 fn is_ahead(status: &v1::ReplicaStatus, best: &v1::ReplicaStatus) -> bool {
     let same = if status.last_term == best.last_term { best.last_index } else { best.commit_index };
     end(status) > end(best) && status.commit_index > same
-}
-
-/// Of both sets in a joint state.
-pub(crate) fn is_majority(members: &v1::Membership, is_in: impl Fn(RaftId) -> bool) -> bool {
-    let majority = |voters: &[u64]| {
-        voters.is_empty()
-            || voters.iter().filter(|id| is_in(RaftId(**id))).count() > voters.len() / 2
-    };
-    majority(&members.voters) && majority(&members.voters_outgoing)
 }
 
 #[cfg(test)]

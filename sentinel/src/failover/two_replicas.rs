@@ -87,7 +87,7 @@ fn missing(now: Duration, view: &ClusterView, shard: &v1::ShardInfo) -> Option<M
     let voters = || shard.replicas.iter().filter(|r| r.role() == ReplicaRole::Voter);
     let order = |node, order| Step::Order(NodeOrder { node, shard: shard.id(), order });
     let is_useless = |replica: &v1::ReplicaInfo| {
-        let status = view.status(replica.node(), shard.id(), replica.raft_id());
+        let status = view.status_of(shard, replica);
         status.is_some_and(|status| status.put_back || status.disk_hangs)
             // Since they were three. Not even a third one could be added beside it.
             || view.stays_behind(shard, replica)
@@ -106,7 +106,7 @@ fn missing(now: Duration, view: &ClusterView, shard: &v1::ShardInfo) -> Option<M
     }
     // What is committed is on both, so either would do; the longer log may spare clients a repetition.
     let end = |replica: &&v1::ReplicaInfo| {
-        let status = view.status(replica.node(), shard.id(), replica.raft_id());
+        let status = view.status_of(shard, replica);
         status.map(|status| (status.last_term, status.last_index))
     };
     let is_apart = || view.serving(shard.id()).is_none() && !only_applies(view, shard);
@@ -205,7 +205,7 @@ fn is_last_other_voter(
     let Some(left) = places(shard).next().filter(|_| places(shard).count() == 1) else {
         return false;
     };
-    let Some(status) = view.status(left.node(), shard.id(), left.raft_id()) else { return false };
+    let Some(status) = view.status_of(shard, left) else { return false };
     let has_no_others = |members: &v1::Membership| {
         members.voters.contains(&left.raft_id)
             && members.voters.iter().all(|id| [left.raft_id, leaver.raft_id].contains(id))
@@ -273,7 +273,7 @@ mod tests {
                 GoOnAlone { shard: SHARD, expected_epoch: 1, raft_id: 11, data_lost: false };
             assert_eq!(next(&mut alone, 1300, &mut view) == [Step::Record(goes_on)], is_given_up);
             let shard = &view.topology.shards[0];
-            assert_eq!(view.has_caught_up(shard, &shard.replicas[1]), !is_given_up);
+            assert_eq!(view.is_healthy(shard, &shard.replicas[1]), !is_given_up);
         }
     }
 

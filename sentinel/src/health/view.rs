@@ -18,9 +18,6 @@ use crate::metadata::{displaced, displaces};
 /// Six heartbeats: a busy machine loses some.
 const ANSWERS_WITHIN: Duration = Duration::from_millis(600);
 
-/// A copy has caught up when at most this many entries are missing.
-const LAG_ENTRIES_MAX: u64 = 1024;
-
 /// A script that uses up its budget takes some seconds.
 const APPLIED_WITHIN: Duration = Duration::from_secs(15);
 
@@ -330,6 +327,24 @@ impl ClusterView {
         self.topology.shards.iter().find(|s| s.id() == id)
     }
 
+    pub fn node(&self, id: NodeId) -> Option<&v1::NodeInfo> {
+        self.topology.nodes.iter().find(|node| node.id() == id)
+    }
+
+    pub fn duty(&self, id: NodeId) -> v1::NodeDuty {
+        self.node(id).map_or(v1::NodeDuty::Serves, v1::NodeInfo::duty)
+    }
+
+    /// All nodes but those that are [gone](Self::is_gone).
+    pub fn watched_nodes(&self) -> impl Iterator<Item = &v1::NodeInfo> {
+        self.topology.nodes.iter().filter(|node| !node.heartbeat_addr.is_empty())
+    }
+
+    /// How many voters each shard is to have.
+    pub fn replicas_wanted(&self) -> usize {
+        self.topology.spec.as_ref().map_or(0, |spec| spec.replicas as usize)
+    }
+
     /// Whether a replica was last heard to run on a folder that was put back.
     pub fn is_put_back(&self, shard: &v1::ShardInfo, raft_id: RaftId) -> bool {
         let replica = shard.replicas.iter().find(|replica| replica.raft_id() == raft_id);
@@ -424,6 +439,20 @@ impl ClusterView {
         replicas.iter().find(|r| r.shard() == shard && r.raft_id() == raft_id)
     }
 
+    pub fn status_of(
+        &self,
+        shard: &v1::ShardInfo,
+        replica: &v1::ReplicaInfo,
+    ) -> Option<&v1::ReplicaStatus> {
+        self.status(replica.node(), shard.id(), replica.raft_id())
+    }
+
+    /// The status of the primary that [serves](Self::serving).
+    pub fn primary_status(&self, shard: &v1::ShardInfo) -> Option<&v1::ReplicaStatus> {
+        let node = self.serving(shard.id())?.node;
+        self.status_of(shard, shard.replicas.iter().find(|replica| replica.node() == node)?)
+    }
+
     /// The primary that serves as far as live nodes say: the greatest term.
     pub fn serving(&self, shard: ShardId) -> Option<Primary> {
         self.leaders(shard).filter(|(p, s)| s.serving && self.is_live(p.node)).map(|(p, _)| p).max()
@@ -481,38 +510,6 @@ impl ClusterView {
     /// Whether a replica of any shard is placed there, or still leaves it.
     pub fn hosts(&self, node: NodeId) -> bool {
         self.topology.shards.iter().flat_map(|shard| &shard.replicas).any(|r| r.node() == node)
-    }
-
-    /// A replica that has no room to follow, and lacks more than its primary may have committed between two heartbeats.
-    pub fn stays_behind(&self, shard: &v1::ShardInfo, replica: &v1::ReplicaInfo) -> bool {
-        let status = |r: &v1::ReplicaInfo| self.status(r.node(), shard.id(), r.raft_id());
-        let Some(own) = status(replica).filter(|own| own.clogged) else { return false };
-        let primary = self.serving(shard.id()).map(|primary| primary.node);
-        let leader = shard.replicas.iter().find(|r| Some(r.node()) == primary).and_then(status);
-        let lacks = leader.map_or(0, |leader| leader.commit_index.saturating_sub(own.last_index));
-        lacks > v1::ReplicaStatus::KEEPS_UP_WITHIN
-    }
-
-    /// A replica that lives and lacks little of what its primary has committed.
-    pub fn has_caught_up(&self, shard: &v1::ShardInfo, replica: &v1::ReplicaInfo) -> bool {
-        let Some(primary) = self.serving(shard.id()) else { return false };
-        let leader = shard.replicas.iter().find(|r| r.node() == primary.node);
-        let leader = leader.and_then(|r| self.status(r.node(), shard.id(), r.raft_id()));
-        let status = self.status(replica.node(), shard.id(), replica.raft_id());
-        status.filter(|_| self.is_live(replica.node())).zip(leader).is_some_and(
-            |(status, leader)| {
-                // Who missed a recovery hears the primary no more, however long its log is. What the primary
-                // has said of itself may be from before.
-                !status.held
-                    && !status.stands_still
-                    && !status.needs_checkpoint
-                    && !self.stays_behind(shard, replica)
-                    && !is_left_out(shard, replica.raft_id())
-                    && status.recovery == leader.recovery
-                    && status.applied_index > 0
-                    && status.applied_index + LAG_ENTRIES_MAX >= leader.commit_index
-            },
-        )
     }
 
     /// The shard's recorded voters and the statuses of those on live nodes, but for those that take part

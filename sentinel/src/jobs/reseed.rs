@@ -2,10 +2,11 @@
 //! from that. Everything that can heal by itself, or by starting a node, must not end here: it loses what only
 //! the others had.
 
-use crate::failover::recovery::{is_majority, is_outdated, knowledge, memberships};
+use crate::failover::recovery::{is_outdated, knowledge};
+use crate::health::closed::{Lost, Remains};
+use crate::health::quorum::{is_majority, memberships};
 use holdfast_proto::ids::{NodeId, RaftId, ShardId};
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 
 use holdfast_proto::v1;
 use holdfast_proto::v1::ReplicaRole;
@@ -16,17 +17,6 @@ use crate::health::view::{ClusterView, quorum};
 use crate::metadata::command::RefoundShard;
 use crate::metadata::replicas::places;
 use crate::schedule::allocator;
-
-/// Replicas that have reported to have lost data.
-pub type Lost = BTreeMap<RaftId, Remains>;
-
-/// What the disk of such a replica has all the same.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Remains {
-    NotKnownYet,
-    Nothing,
-    Copy(v1::ShardCopy),
-}
 
 /// What an operator is shown.
 pub fn examine(view: &ClusterView, shard: &v1::ShardInfo, lost: &Lost) -> v1::RecoverShardReply {
@@ -162,7 +152,7 @@ fn has_more(one: &v1::ShardCopy, other: &v1::ShardCopy) -> bool {
 }
 
 fn is_open(view: &ClusterView, shard: &v1::ShardInfo, replica: &v1::ReplicaInfo) -> bool {
-    let status = view.status(replica.node(), shard.id(), replica.raft_id());
+    let status = view.status_of(shard, replica);
     view.is_live(replica.node()) && status.is_some_and(|status| status.membership.is_some())
 }
 

@@ -4,150 +4,20 @@
 //! The best place is chosen as if nobody were busy; if that node is, it is waited for. The second best would
 //! mean to move twice.
 
-use holdfast_proto::ids::{NodeId, RaftId, ShardId};
+use holdfast_proto::ids::{NodeId, RaftId};
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use std::collections::BTreeSet;
 
 use holdfast_proto::v1;
-use holdfast_proto::v1::{NodeDuty, ReplicaRole};
+use holdfast_proto::v1::NodeDuty;
 
-use super::overcommit::Crowding;
+use super::overcommit::{Overcommit, bearable_memory};
 use crate::health::verdict::Verdict;
 use crate::health::view::ClusterView;
 use crate::metadata::replicas::places;
 
-/// Copies that are made at the same time from one node, and on one node: clients are to notice nothing.
-const FROM_ONE_MAX: usize = 1;
-const ON_ONE_MAX: usize = 2;
-/// A copy that takes longer has the next one begun beside it. Two are waited for twice as long, three four times: they may
-/// only be slow because they share a link.
-const WAITED_FOR_MAX: Duration = Duration::from_secs(600);
-/// One that hears no primary, or whose disk hangs, for so long is not waited for.
-const STUCK_AFTER: Duration = Duration::from_secs(30);
-/// For so long after that its node is the last choice for copies from that primary's.
-const AVOIDED_FOR: Duration = Duration::from_secs(600);
-/// Of a machine's memory, in percent, that copies may take. What a cluster is given by default is less.
-const MEMORY_PERCENT: u64 = 80;
 /// A node keeps two checkpoints, each about as large as the data.
-const DISK_PER_DATA: u64 = 2;
-
-/// Copies under way, by node.
-#[derive(Debug, Default)]
-pub struct Traffic {
-    from: BTreeMap<NodeId, usize>,
-    on: BTreeMap<NodeId, usize>,
-    /// In this round. The topology does not show that yet, so the next shard would choose the same node beside an idle one.
-    begun_on: BTreeSet<NodeId>,
-}
-
-/// The copies that are being made, as far as this leader has seen.
-#[derive(Debug, Default)]
-pub struct Learning {
-    /// Since when, and when it was last not hindered.
-    copies: BTreeMap<(ShardId, RaftId), (Duration, Duration)>,
-    /// Replicas that have been open. When they are not, they load their data after a restart.
-    opened: BTreeSet<(ShardId, RaftId)>,
-    /// From which node on which one a copy was stuck, and when last.
-    avoided: BTreeMap<(NodeId, NodeId), Duration>,
-    /// In which round each node was last given a lost one's place.
-    given_at: BTreeMap<NodeId, Duration>,
-}
-
-impl Learning {
-    /// The copies that others wait for. Not those that may never end, and would be in the way of their own replacement too.
-    pub fn traffic(&mut self, now: Duration, view: &ClusterView) -> Traffic {
-        let (before, mut copies) = (std::mem::take(&mut self.copies), Vec::new());
-        self.avoided.retain(|_, at| now < *at + AVOIDED_FOR);
-        let is_drained = |id| {
-            view.topology.nodes.iter().any(|it| it.id() == id && it.duty() == NodeDuty::Drained)
-        };
-        let opened = std::mem::take(&mut self.opened);
-        for shard in &view.topology.shards {
-            for replica in shard.replicas.iter().filter(|it| it.role() != ReplicaRole::Voter) {
-                let name = (shard.id(), replica.raft_id());
-                let is_open = view.status(replica.node(), name.0, name.1).is_some();
-                if is_open || replica.continues != 0 || opened.contains(&name) {
-                    self.opened.insert(name);
-                }
-            }
-            let Some(primary) = view.serving(shard.id()) else { continue };
-            let learns = |r: &&v1::ReplicaInfo| {
-                [ReplicaRole::Reserve, ReplicaRole::Learner].contains(&r.role())
-                    && view.is_live(r.node())
-                    && !view.has_caught_up(shard, r)
-            };
-            for replica in shard.replicas.iter().filter(learns) {
-                let name = (shard.id(), replica.raft_id());
-                let (since, well_at) = before.get(&name).copied().unwrap_or((now, now));
-                // A new one opens at once, unless its node's disk hangs.
-                let is_well = self.opened.contains(&name) && !is_hindered(view, shard, replica);
-                let well_at = if is_well { now } else { well_at };
-                self.copies.insert(name, (since, well_at));
-                if self.is_stuck(now, shard.id(), replica.raft_id()) {
-                    self.avoided.insert((primary.node, replica.node()), now);
-                } else if !is_drained(replica.node()) {
-                    copies.push((primary.node, replica.node(), since));
-                }
-            }
-        }
-        self.given_at.retain(|_, at| *at == now);
-        let begun_on = self.given_at.keys().copied().collect();
-        let mut traffic = Traffic { begun_on, ..Traffic::default() };
-        for &(from, on, since) in &copies {
-            let others = copies.iter().filter(|copy| copy.0 == from).count() - 1;
-            if now < since + WAITED_FOR_MAX * (1 << others.min(10)) {
-                traffic.count(from, on);
-            }
-        }
-        traffic
-    }
-
-    /// A copy is begun on this node, which the further [`Self::traffic`] of this round is to know.
-    pub fn note_begun(&mut self, now: Duration, on: NodeId) {
-        self.given_at.insert(on, now);
-    }
-
-    /// As of the last [`Self::traffic`].
-    pub fn is_stuck(&self, now: Duration, shard: ShardId, raft_id: RaftId) -> bool {
-        self.copies.get(&(shard, raft_id)).is_some_and(|(_, well_at)| now >= *well_at + STUCK_AFTER)
-    }
-
-    /// Whether a copy from the one node on the other was stuck lately.
-    pub fn avoids(&self, from: NodeId, on: NodeId) -> bool {
-        self.avoided.contains_key(&(from, on))
-    }
-}
-
-/// Its disk hangs; or it is open and a member, and hears no leader. One that loads, or waits for its turn, is not.
-fn is_hindered(view: &ClusterView, shard: &v1::ShardInfo, replica: &v1::ReplicaInfo) -> bool {
-    let members = view.leading(shard.id()).and_then(|(_, leader)| leader.membership.as_ref());
-    let is_taught = members.is_some_and(|members| members.learners.contains(&replica.raft_id));
-    view.status(replica.node(), shard.id(), replica.raft_id()).is_some_and(|status| {
-        status.disk_hangs || is_taught && status.membership.is_some() && status.leader_raft_id == 0
-    })
-}
-
-impl Traffic {
-    fn count(&mut self, from: NodeId, on: NodeId) {
-        *self.from.entry(from).or_default() += 1;
-        *self.on.entry(on).or_default() += 1;
-    }
-
-    /// False if one of them is busy.
-    pub fn begin(&mut self, from: NodeId, on: NodeId) -> bool {
-        let is_free = |known: &BTreeMap<NodeId, usize>, node, most| {
-            known.get(&node).copied().unwrap_or(0) < most
-        };
-        let free = is_free(&self.from, from, FROM_ONE_MAX)
-            && is_free(&self.on, on, ON_ONE_MAX)
-            && self.begun_on.insert(on);
-        if free {
-            self.count(from, on);
-        }
-        free
-    }
-}
+pub(super) const DISK_PER_DATA: u64 = 2;
 
 /// The node for another copy of a shard, perhaps `instead_of` one of its replicas; or why there is none.
 pub fn choose(
@@ -179,14 +49,14 @@ pub fn choose_besides(
     }
     let needed = size(view, shard);
     let able = free.iter().filter(|node| lacks_room(view, node, needed).is_none());
-    let (crowding, needs_store) =
-        (Crowding::of(&view.topology), !has_store(view, shard, instead_of));
+    let (overcommit, needs_store) =
+        (Overcommit::of(&view.topology), !has_store(view, shard, instead_of));
     // Of equal ones the latest: it may have the address, and the machine, of the one that is lost.
     let best = able.min_by_key(|node| {
         let id = node.id();
         let flaws = (
             taken.contains(node.zone.as_str()),
-            crowding.is_full(id),
+            overcommit.is_full(id),
             needs_store && !node.stores_backups,
         );
         (flaws, load(view, id), Reverse(id))
@@ -281,32 +151,6 @@ fn room_for_restore(view: &ClusterView, node: &v1::NodeInfo) -> u64 {
     room / (given.count() as u64 + 1)
 }
 
-/// A replica that shares its zone with another one, while there is a node, or already a reserve, in a zone where
-/// the shard has none.
-pub fn better_zone<'a>(
-    view: &ClusterView,
-    shard: &'a v1::ShardInfo,
-    reserve: Option<&v1::ReplicaInfo>,
-) -> Option<&'a v1::ReplicaInfo> {
-    let primary = view.serving(shard.id())?.node;
-    let shares = |r: &&v1::ReplicaInfo| {
-        r.node() != primary && zones(view, shard, Some(r.raft_id())).contains(zone(view, r.node()))
-    };
-    let replica = places(shard).find(shares)?;
-    let others = zones(view, shard, Some(replica.raft_id()));
-    let target = match reserve {
-        Some(reserve) => reserve.node,
-        None => choose(view, shard, Some(replica.raft_id())).ok()?.0,
-    };
-    // A node that is killed for memory is no gain.
-    let bears_it = |target| match (Crowding::of(&view.topology), reserve) {
-        (crowding, Some(_)) => !crowding.is_crowded(target),
-        (crowding, None) => crowding.is_better(view, shard, replica.raft_id(), target),
-    };
-    let target = NodeId(target);
-    (!others.contains(zone(view, target)) && bears_it(target)).then_some(replica)
-}
-
 /// Whether one of the places of a shard but one is on a node that can archive its log and make its backups.
 pub fn has_store(view: &ClusterView, shard: &v1::ShardInfo, besides: Option<RaftId>) -> bool {
     let mut others = places(shard).filter(|replica| Some(replica.raft_id()) != besides);
@@ -317,6 +161,33 @@ pub fn has_store(view: &ClusterView, shard: &v1::ShardInfo, besides: Option<Raft
 pub fn only_store<'a>(view: &ClusterView, shard: &'a v1::ShardInfo) -> Option<&'a v1::ReplicaInfo> {
     let needed = places(shard).find(|it| !has_store(view, shard, Some(it.raft_id())));
     needed.filter(|_| has_store(view, shard, None))
+}
+
+/// Whether a replica can move to `target` without sharing a zone that it does not share now. Otherwise it would be moved
+/// back.
+pub(super) fn keeps_zones(
+    view: &ClusterView,
+    shard: &v1::ShardInfo,
+    replica: RaftId,
+    target: NodeId,
+) -> bool {
+    let others = zones(view, shard, Some(replica));
+    let is_shared = |node| others.contains(zone(view, node));
+    !is_shared(target) || places(shard).any(|it| it.raft_id() == replica && is_shared(it.node()))
+}
+
+/// Whether a replica can move to `target` at no cost in memory, zones or backups.
+pub(super) fn suits(
+    view: &ClusterView,
+    shard: &v1::ShardInfo,
+    replica: RaftId,
+    target: NodeId,
+) -> bool {
+    let keeps_store = view.topology.stores_backups(target)
+        || has_store(view, shard, Some(replica)) == has_store(view, shard, None);
+    keeps_store
+        && keeps_zones(view, shard, replica, target)
+        && !Overcommit::of(&view.topology).is_full(target)
 }
 
 /// Of the places of a shard but one.
@@ -357,30 +228,9 @@ fn load(view: &ClusterView, node: NodeId) -> usize {
 pub fn size(view: &ClusterView, shard: &v1::ShardInfo) -> u64 {
     let primary = view.serving(shard.id());
     let knows = |r: &&v1::ReplicaInfo| primary.is_none_or(|primary| primary.node == r.node());
-    let status = |r: &v1::ReplicaInfo| view.status(r.node(), shard.id(), r.raft_id());
+    let status = |r: &v1::ReplicaInfo| view.status_of(shard, r);
     let statuses = shard.replicas.iter().filter(knows).filter_map(status);
     statuses.map(|status| status.used_memory).max().unwrap_or(0)
-}
-
-/// A copy whose own log has taken the room of the checkpoint that would free it, if a new one fits in its place and
-/// the others are well.
-pub fn clogged<'a>(view: &ClusterView, shard: &'a v1::ShardInfo) -> Option<&'a v1::ReplicaInfo> {
-    let primary = view.serving(shard.id())?.node;
-    let status = |r: &v1::ReplicaInfo| view.status(r.node(), shard.id(), r.raft_id());
-    let needed = (DISK_PER_DATA * size(view, shard)).max(1);
-    let clogged = shard.replicas.iter().find(|r| {
-        r.node() != primary
-            && view.is_live(r.node())
-            && status(r).is_some_and(|status| status.room_if_remade >= needed)
-    })?;
-    let is_well = |r: &&v1::ReplicaInfo| {
-        r.role() == ReplicaRole::Voter
-            && r.raft_id != clogged.raft_id
-            && view.verdict(r.node()) == Verdict::Up
-            && view.has_caught_up(shard, r)
-            && status(r).is_some_and(|status| !(status.fails_checkpoints || status.disk_hangs))
-    };
-    (places(shard).filter(is_well).count() > places(shard).count() / 2).then_some(clogged)
 }
 
 /// Whether a node that was chosen for a copy has lost the room for it since. A copy that is being made takes up to half of
@@ -409,11 +259,6 @@ pub(crate) fn would_burst(view: &ClusterView, node: &v1::NodeInfo, bytes: u64) -
     node.memory_bytes > 0 && used_memory(view, node) + bytes > node.memory_bytes / 10 * 9
 }
 
-/// `None`: the node does not know its machine's.
-pub(super) fn bearable_memory(node: &v1::NodeInfo) -> Option<u64> {
-    (node.memory_bytes > 0).then_some(node.memory_bytes / 100 * MEMORY_PERCENT)
-}
-
 /// By the copies on all nodes that share this one's memory, also those that are on their way there.
 fn used_memory(view: &ClusterView, node: &v1::NodeInfo) -> u64 {
     used_by(view, node, view.topology.shards.iter())
@@ -437,6 +282,7 @@ fn used_by<'a>(
 mod tests {
     use super::*;
     use crate::health::view::testing::*;
+    use crate::schedule::checkers::{improve::better_zone, rebuild::clogged};
 
     const MIB: u64 = 1 << 20;
 
@@ -488,27 +334,13 @@ mod tests {
     }
 
     #[test]
-    fn a_node_gets_one_copy_in_a_round() {
-        let mut traffic = Traffic::default();
-        let begun =
-            [(1, 4), (2, 4), (2, 5)].map(|(from, on)| traffic.begin(NodeId(from), NodeId(on)));
-        assert_eq!(begun, [true, false, true]);
-        let (mut learning, view) = (Learning::default(), with_spares(&["c"]));
-        learning.note_begun(ms(5), NodeId(4));
-        let begun = [5, 6].map(|at| learning.traffic(ms(at), &view).begin(NodeId(1), NodeId(4)));
-        assert_eq!(begun, [false, true]);
-    }
-
-    #[test]
     fn a_node_with_a_store_is_preferred_and_none_without_relieves_one() {
         let mut view = with_spares(&["c", "c"]);
         topology_mut(&mut view).nodes[2..4].iter_mut().for_each(|node| node.stores_backups = true);
         assert_eq!(instead_of(&view, 12), Ok(5), "another copy has one");
         assert_eq!(instead_of(&view, 13), Ok(4));
         let shard = &view.topology.shards[0];
-        let is_better =
-            |node| Crowding::default().is_better(&view, shard, RaftId(13), NodeId(node));
-        assert_eq!([4, 5].map(is_better), [true, false]);
+        assert_eq!([4, 5].map(|node| suits(&view, shard, RaftId(13), NodeId(node))), [true, false]);
     }
 
     #[test]
@@ -650,27 +482,17 @@ mod tests {
     fn two_copies_in_one_zone_are_parted_when_there_is_another() {
         let mut view = with_spares(&["c"]);
         let shard = view.topology.shards[0].clone();
-        assert_eq!(better_zone(&view, &shard, None), None);
+        assert_eq!(better_zone(&view, &shard), None);
         topology_mut(&mut view).nodes[2].zone = "b".to_owned();
-        assert_eq!(better_zone(&view, &shard, None).map(|r| r.raft_id), Some(12));
+        assert_eq!(better_zone(&view, &shard).map(|r| r.raft_id), Some(12));
         let mut small = view.clone();
         let topology = topology_mut(&mut small);
         let settings = [("maxmemory".to_owned(), (500 * MIB).to_string())].into();
         topology.spec = Some(v1::ClusterSpec { settings, ..Default::default() });
         (topology.nodes[3].memory_bytes, topology.nodes[3].memory_pool) = (500 * MIB, 4);
         assert!(choose(&small, &shard, Some(RaftId(12))).is_ok());
-        assert_eq!(better_zone(&small, &shard, None), None, "it would be crowded");
+        assert_eq!(better_zone(&small, &shard), None, "it would be crowded");
         verdict(&mut view, 4, Verdict::Unknown);
-        assert_eq!(better_zone(&view, &shard, None), None);
-    }
-
-    #[test]
-    fn one_copy_at_a_time_leaves_a_node_and_two_come() {
-        let mut traffic = Traffic::default();
-        assert!(traffic.begin(NodeId(1), NodeId(4)) && !traffic.begin(NodeId(1), NodeId(5)));
-        traffic.begun_on.clear();
-        assert!(traffic.begin(NodeId(2), NodeId(4)));
-        traffic.begun_on.clear();
-        assert!(!traffic.begin(NodeId(3), NodeId(4)) && traffic.begin(NodeId(3), NodeId(5)));
+        assert_eq!(better_zone(&view, &shard), None);
     }
 }

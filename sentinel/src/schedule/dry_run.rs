@@ -12,7 +12,7 @@ use holdfast_proto::v1::{
 
 use super::allocator::{choose, only_store, size, zone, zones};
 use super::memory;
-use super::overcommit::Crowding;
+use super::overcommit::Overcommit;
 use super::plans::Wanted;
 use crate::health::verdict::Verdict;
 use crate::health::view::{ClusterView, quorum};
@@ -97,9 +97,9 @@ fn may_pause(view: &ClusterView, shard: &v1::ShardInfo, node: NodeId, reply: &mu
         n != node && info.is_some_and(|info| info.duty() != NodeDuty::Restarts)
     };
     let is_back = |r: &v1::ReplicaInfo| {
-        let status = view.status(r.node(), shard.id(), r.raft_id());
+        let status = view.status_of(shard, r);
         let lags = |it: &v1::ReplicaStatus| it.catches_up || it.applies_late && !it.serving;
-        view.has_caught_up(shard, r) && !status.is_none_or(lags)
+        view.is_healthy(shard, r) && !status.is_none_or(lags)
     };
     let left = places(shard).filter(|r| stays(r.node()) && is_back(r));
     let copies = places(shard).count();
@@ -204,9 +204,11 @@ fn copies(view: &ClusterView, present: u32, copies: u32, reply: &mut SetPlanRepl
         let text = format!("{copies} replicas need {copies} nodes, and {nodes} are up: start more");
         return reply.obstacles.push(text);
     }
-    let crowding = Crowding::of(&view.topology);
+    let overcommit = Overcommit::of(&view.topology);
     for shard in view.topology.shards.iter().filter(|_| copies < present) {
-        if let Some(copy) = only_store(view, shard).filter(|it| crowding.is_crowded(it.node())) {
+        if let Some(copy) =
+            only_store(view, shard).filter(|it| overcommit.is_overcommitted(it.node()))
+        {
             reply.obstacles.push(format!(
                 "only node {} can back shard {} up, and it cannot hold its replicas at maxmemory: give the other nodes `[backup]` too, or lower that",
                 copy.node, shard.id
@@ -295,7 +297,7 @@ fn limit_databases(
     for shard in view.topology.shards.iter().filter(|_| count < present) {
         let primary = view.serving(shard.id()).map(|primary| primary.node);
         let replica = shard.replicas.iter().find(|replica| Some(replica.node()) == primary);
-        let status = replica.and_then(|r| view.status(r.node(), shard.id(), r.raft_id()));
+        let status = replica.and_then(|r| view.status_of(shard, r));
         let id = shard.id;
         reply.obstacles.push(match status.and_then(|status| status.databases_used) {
             Some(used) if used <= count => continue,

@@ -9,8 +9,88 @@ use holdfast_proto::ids::{NodeId, RaftId, ShardId};
 use holdfast_proto::v1;
 use holdfast_proto::v1::ReplicaRole;
 
+use crate::effect::{Effect, NodeOrder};
+use crate::health::quorum::{self, Loss};
+use crate::health::replica::Health;
 use crate::health::verdict::Verdict;
-use crate::health::view::{ClusterView, Primary, is_left_out};
+use crate::health::view::{ClusterView, Primary};
+use crate::metadata::command::{Command, PromoteReplica, ReleaseReplica};
+use holdfast_proto::v1::order_request::Order;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// After a change: two heartbeats, which show what it changed.
+const PAUSE: Duration = Duration::from_millis(200);
+/// After a change that was refused or not answered.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// Shards whose membership is being changed or was just changed, and until when they are left alone.
+#[derive(Debug, Default)]
+pub(super) struct Changes(BTreeMap<ShardId, Duration>);
+
+impl Changes {
+    /// Takes the next step for every shard. A group that `is_busy` is ordered nothing.
+    pub(super) fn round(
+        &mut self,
+        now: Duration,
+        view: &ClusterView,
+        is_busy: impl Fn(ShardId) -> bool,
+        out: &mut Vec<Effect>,
+    ) {
+        self.0.retain(|_, until| now < *until);
+        for step in plan(view) {
+            out.push(match step {
+                Step::Promote {
+                    shard: ShardId(shard),
+                    epoch: expected_epoch,
+                    raft_id: RaftId(raft_id),
+                } => Effect::Propose(Command::PromoteReplica(PromoteReplica {
+                    shard,
+                    expected_epoch,
+                    raft_id,
+                })),
+                Step::Release {
+                    shard: ShardId(shard),
+                    epoch: expected_epoch,
+                    raft_id: RaftId(raft_id),
+                } => Effect::Propose(Command::ReleaseReplica(ReleaseReplica {
+                    shard,
+                    expected_epoch,
+                    raft_id,
+                })),
+                Step::Change { shard, .. } if self.0.contains_key(&shard) || is_busy(shard) => {
+                    continue;
+                }
+                Step::Change { shard, node, change } => {
+                    let v1::ChangeMembership { add_voters: votes, add_learners: learns, remove } =
+                        &change;
+                    tracing::info!(%shard, %node, ?votes, ?learns, ?remove, "membership change");
+                    let order = NodeOrder { node, shard, order: Order::ChangeMembership(change) };
+                    self.0.insert(shard, now + order.patience() + RETRY_PAUSE);
+                    Effect::Order(order)
+                }
+            });
+        }
+    }
+
+    /// Returns when the shard's next step is due.
+    pub(super) fn answered(
+        &mut self,
+        now: Duration,
+        node: NodeId,
+        shard: ShardId,
+        reply: Option<&v1::OrderReply>,
+    ) -> Duration {
+        let (answer, pause) = match reply {
+            Some(reply) if reply.done => ("done", PAUSE),
+            Some(reply) => (reply.reason.as_str(), RETRY_PAUSE),
+            None => ("none", RETRY_PAUSE),
+        };
+        tracing::info!(%shard, %node, answer, "membership change answered");
+        self.0.insert(shard, now + pause);
+        now + pause
+    }
+}
 
 /// The next step for one shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -78,7 +158,7 @@ fn next_step(view: &ClusterView, shard: &v1::ShardInfo) -> Option<Step> {
         if replica.role() == ReplicaRole::Reserve {
             continue;
         }
-        let caught_up = view.has_caught_up(shard, replica);
+        let caught_up = view.is_healthy(shard, replica);
         // Its node may never come back: the reserve that is to take its place does not wait for it.
         if !caught_up && let Some(reserve) = unknown_reserve(shard, membership) {
             return Some(change(vec![reserve], vec![], vec![]));
@@ -97,8 +177,8 @@ fn next_step(view: &ClusterView, shard: &v1::ShardInfo) -> Option<Step> {
     }
     let members = || membership.voters.iter().chain(&membership.learners);
     let mut strays = members().copied().filter(goes);
-    if let Some(stray) =
-        strays.find(|stray| can_do_without(view, shard, membership, RaftId(*stray)))
+    if let Some(stray) = strays
+        .find(|stray| quorum::survives(view, shard, Loss::Removed(RaftId(*stray)), Health::Stalled))
     {
         return Some(change(vec![], vec![], vec![stray]));
     }
@@ -116,14 +196,14 @@ fn gets_nowhere(
     membership: &v1::Membership,
     learner: &v1::ReplicaInfo,
 ) -> bool {
-    let status = view.status(learner.node(), shard.id(), learner.raft_id());
+    let status = view.status_of(shard, learner);
     let is_hindered = status
         .is_none_or(|it| it.leader_raft_id == 0 || it.stands_still || it.clogged || it.disk_hangs)
         || view.nodes.get(&learner.node()).is_some_and(|node| node.short_of_room);
     !view.is_live(learner.node())
         || is_hindered
             && membership.learners.contains(&learner.raft_id)
-            && !view.has_caught_up(shard, learner)
+            && !view.is_healthy(shard, learner)
 }
 
 /// The one of two copies that went on alone stands still before a record, which the other may have answered. That one
@@ -136,7 +216,7 @@ fn call_witness(view: &ClusterView, shard: &v1::ShardInfo) -> Option<Step> {
     if members.voters.len() != 2 || !leader.pending_memberships.is_empty() {
         return None;
     }
-    let status = view.status(witness.node(), shard.id(), witness.raft_id())?;
+    let status = view.status_of(shard, witness)?;
     let can_apply = view.is_live(witness.node())
         && !(status.held || status.stands_still)
         && status.recovery == leader.recovery
@@ -154,24 +234,6 @@ fn call_witness(view: &ClusterView, shard: &v1::ShardInfo) -> Option<Step> {
 fn unknown_reserve(shard: &v1::ShardInfo, membership: &v1::Membership) -> Option<u64> {
     let reserves = shard.replicas.iter().filter(|r| r.role() == ReplicaRole::Reserve);
     reserves.map(|reserve| reserve.raft_id).find(|id| !membership.learners.contains(id))
-}
-
-/// Those who are left are a majority among themselves.
-fn can_do_without(
-    view: &ClusterView,
-    shard: &v1::ShardInfo,
-    membership: &v1::Membership,
-    stray: RaftId,
-) -> bool {
-    let left = || membership.voters.iter().filter(|id| **id != stray.0);
-    let lives = |id: &&u64| {
-        let id = RaftId(**id);
-        !is_left_out(shard, id)
-            && view
-                .live_voters(shard)
-                .any(|(r, status)| r.raft_id() == id && status.membership.is_some())
-    };
-    left().filter(lives).count() > left().count() / 2
 }
 
 #[cfg(test)]

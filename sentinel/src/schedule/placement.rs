@@ -4,7 +4,9 @@
 //! both replicas and first choices for primary are spread evenly. Greedy and deterministic: the same
 //! nodes give the same placement.
 
+use crate::metadata::command::{Command, CreateShards, PlacedShard};
 use holdfast_proto::ids::NodeId;
+use holdfast_proto::v1;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A node that can take replicas.
@@ -12,6 +14,22 @@ use std::collections::{BTreeMap, BTreeSet};
 pub struct Site {
     pub node: NodeId,
     pub zone: String,
+}
+
+/// The shards of a new cluster, once enough nodes are there.
+pub fn first_shards(topology: &v1::Topology, founding_nodes: usize) -> Option<Command> {
+    let spec = topology.spec.clone().unwrap_or_default();
+    let usable = topology.nodes.iter().filter(|n| n.health() == v1::NodeHealth::Up);
+    let sites: Vec<Site> = usable.map(|n| Site { node: n.id(), zone: n.zone.clone() }).collect();
+    if sites.len() < founding_nodes {
+        return None;
+    }
+    let placed = place(&sites, spec.shards, spec.replicas)?;
+    let shards = placed
+        .into_iter()
+        .map(|nodes| PlacedShard { nodes: nodes.iter().map(|node| node.0).collect() })
+        .collect();
+    Some(Command::CreateShards(CreateShards { shards }))
 }
 
 /// Nodes of each shard, the preferred primary first. `None` while there are too few sites.

@@ -279,7 +279,7 @@ fn check_target(
     if replica.role() != v1::ReplicaRole::Voter {
         return Err("it does not vote yet");
     }
-    let status = view.status(replica.node(), shard.id(), replica.raft_id());
+    let status = view.status_of(shard, replica);
     let status = status.ok_or("it has not started")?;
     if status.stands_still {
         return Err("it cannot apply the log");
@@ -302,7 +302,7 @@ fn check_target(
 
 /// A new primary serves when it has applied its whole log, and clients wait until then.
 fn has_much_to_apply(view: &ClusterView, shard: &v1::ShardInfo, replica: &v1::ReplicaInfo) -> bool {
-    let status = view.status(replica.node(), shard.id(), replica.raft_id());
+    let status = view.status_of(shard, replica);
     let is_late = |s: &v1::ReplicaStatus| s.applies_late;
     status.is_some_and(|s| s.applied_index + LAG_ENTRIES_MAX < s.commit_index || is_late(s))
 }
@@ -322,7 +322,7 @@ fn best_target(
         .filter(|r| Some(r.node()) != passed_over)
         .filter(|r| r.node() != from && check_target(view, shard, from, r).is_ok());
     let best = fit.min_by_key(|r| {
-        let applied = view.status(r.node(), shard.id(), r.raft_id()).map_or(0, |s| s.applied_index);
+        let applied = view.status_of(shard, r).map_or(0, |s| s.applied_index);
         let troubled = trouble(view, r.node())
             .map(|trouble| (is_left_at_once(trouble), trouble != Reason::NoCheckpoint));
         let leads = leads.get(&r.node()).copied().unwrap_or(0);

@@ -17,13 +17,13 @@ fn copies_leave_a_crowded_node_one_at_a_time() {
     let (at, begun) = cluster.until(300).unwrap();
     assert!(at > 60 && matches!(&begun, Command::AddReserve(add) if add.node == 5), "{begun:?}");
     cluster.apply(begun).unwrap();
-    let relief = |view: &ClusterView| Crowding::of(&view.topology).relief(view, None);
+    let relief = |view: &ClusterView| improve::relief(view, &Overcommit::of(&view.topology), None);
     assert_eq!(relief(&cluster.view), Some((ShardId(1), RaftId(13))));
     cluster.catches_up(5);
     let (_, taken) = cluster.until(400).unwrap();
     assert_matches!(&taken, Command::TakePlace(take) if take.old_raft_id == 13, "{taken:?}");
     cluster.apply(taken).unwrap();
-    let next = Crowding::of(&cluster.view.topology).relief(&cluster.view, Some(1));
+    let next = improve::relief(&cluster.view, &Overcommit::of(&cluster.view.topology), Some(1));
     assert_eq!(next, None, "node 3 still has both, but one is leaving");
 }
 
@@ -152,9 +152,9 @@ fn a_shard_without_a_store_gets_a_copy_on_a_node_with_one() {
 fn neither_entries_of_clients_nor_old_answers_count_for_a_roll_call() {
     let mut cluster = cluster(0);
     topology_mut(&mut cluster.view).spec.as_mut().unwrap().replicas = 1;
-    assert_eq!(cluster.copies.next(ms(0), &cluster.view), []);
+    assert_eq!(cluster.round(ms(0)).0, []);
     cluster.write_entry();
-    assert_eq!(cluster.copies.next(ms(1), &cluster.view), [], "its own is not written");
+    assert_eq!(cluster.round(ms(1)).0, [], "its own is not written");
     cluster.frozen = vec![3];
     assert_eq!(cluster.until(2), None);
     // The slow one has it now; the primary had it long ago.
@@ -207,6 +207,6 @@ fn a_shard_that_lacks_a_copy_waits_for_the_archive_only_shortly() {
     let mut cluster = with_unarchived_log(|cluster| cluster.duty(3, NodeDuty::Drained));
     cluster.down(3);
     assert_eq!(cluster.until(4), None);
-    assert_eq!(cluster.copies.awaited_in_archive().into_values().collect::<Vec<_>>(), [40]);
+    assert_eq!(cluster.replicas.archive_waits.indexes().into_values().collect::<Vec<_>>(), [40]);
     assert_matches!(cluster.until(8), Some((_, Command::TakePlace(_))));
 }

@@ -2,10 +2,13 @@
 //! nodes 4 and 5 are spare.
 
 use super::*;
+use crate::health::verdict::Verdict;
 use crate::health::view::testing::*;
-use crate::metadata::command::ReleaseReplica;
+use crate::metadata::command::{ReleaseReplica, SetDuty, TakePlace};
+use crate::metadata::replicas::is_changing;
 use crate::metadata::{LogRecord, Metadata, Rejection};
 use crate::schedule::membership;
+use holdfast_proto::v1::NodeDuty;
 use std::assert_matches;
 
 #[path = "replicas_choice_tests.rs"]
@@ -13,7 +16,7 @@ mod choice;
 
 /// Time goes on second by second, so that the leader does not take itself for one who slept.
 struct Cluster {
-    copies: Copies,
+    replicas: Replicas,
     view: ClusterView,
     seconds: u64,
     /// Nodes whose disks take nothing, though they look well.
@@ -32,7 +35,7 @@ fn cluster(spares: u64) -> Cluster {
         view.heartbeat(ms(1000), v1::HeartbeatReply { node: id, ..Default::default() });
         verdict(&mut view, id, Verdict::Up);
     }
-    Cluster { copies: Copies::default(), view, seconds: 0, frozen: Vec::new() }
+    Cluster { replicas: Replicas::default(), view, seconds: 0, frozen: Vec::new() }
 }
 
 impl Cluster {
@@ -63,16 +66,31 @@ impl Cluster {
     /// Of one round, in which a roll call is answered at once.
     fn changes(&mut self) -> Vec<Command> {
         let now = Duration::from_secs(self.seconds);
-        let changes = self.copies.next(now, &self.view);
-        let orders = self.copies.roll_calls.take_orders();
-        if orders.is_empty() || !changes.is_empty() {
+        let (changes, called) = self.round(now);
+        if called.is_empty() || !changes.is_empty() {
             return changes;
         }
         self.write_entry();
         let status = Some(status_mut(&mut self.view, 1).clone());
         let reply = v1::OrderReply { done: true, status, ..Default::default() };
-        orders.iter().for_each(|order| self.copies.roll_calls.hear(order.shard, Some(&reply)));
-        self.copies.next(now, &self.view)
+        called
+            .iter()
+            .for_each(|shard| self.replicas.controller.roll_calls.hear(*shard, Some(&reply)));
+        self.round(now).0
+    }
+
+    /// What is proposed, and which shards have a roll call.
+    fn round(&mut self, now: Duration) -> (Vec<Command>, Vec<ShardId>) {
+        let (mut effects, mut changes, mut called) = (Vec::new(), Vec::new(), Vec::new());
+        self.replicas.round(now, &self.view, BTreeMap::new(), &mut effects);
+        for effect in effects {
+            match effect {
+                Effect::Propose(command) => changes.push(command),
+                Effect::Order(order) => called.push(order.shard),
+                other => panic!("{other:?}"),
+            }
+        }
+        (changes, called)
     }
 
     fn write_entry(&mut self) {
@@ -144,7 +162,7 @@ impl Cluster {
     }
 
     fn progress(&self) -> String {
-        self.copies.report(&self.view)[0].progress.clone()
+        self.replicas.report(&self.view)[0].progress.clone()
     }
 }
 
@@ -340,6 +358,37 @@ fn of_too_many_copies_the_one_goes_whose_disk_is_short() {
 }
 
 #[test]
+fn of_two_replicas_that_differ_the_follower_is_rebuilt_before_one_is_removed() {
+    let mut cluster = cluster(0);
+    let topology = topology_mut(&mut cluster.view);
+    topology.spec.as_mut().unwrap().replicas = 1;
+    topology.shards[0].replicas.pop();
+    cluster.members(&[11, 12], &[]);
+    cluster.duty(1, NodeDuty::Drained);
+    for raft_id in [11, 12] {
+        let (digest_index, digest) = (7, vec![raft_id as u8].into());
+        let status =
+            v1::ReplicaStatus { shard: SHARD, raft_id, digest_index, digest, ..Default::default() };
+        cluster.view.audits.hear(&status);
+    }
+    assert_matches!(&cluster.changes()[..], [Command::RecordEvent(_), Command::GoOnAlone(_)]);
+}
+
+#[test]
+fn a_leaver_stays_for_a_replica_that_is_loading_unless_its_own_disk_hangs() {
+    let stays = |disk_hangs| {
+        let mut cluster = cluster(0);
+        let topology = topology_mut(&mut cluster.view);
+        topology.spec.as_mut().unwrap().replicas = 2;
+        topology.shards[0].replicas[2].set_role(ReplicaRole::Leaving);
+        cluster.view.nodes.get_mut(&NodeId(2)).unwrap().replicas.clear();
+        status_mut(&mut cluster.view, 3).disk_hangs = disk_hangs;
+        matches!(cluster.changes()[..], [Command::ReturnPlace(_)])
+    };
+    assert_eq!([false, true].map(stays), [true, false]);
+}
+
+#[test]
 fn of_too_many_copies_the_one_goes_that_was_outvoted() {
     for odd in [12, 13] {
         let mut cluster = cluster(0);
@@ -355,6 +404,7 @@ fn of_too_many_copies_the_one_goes_that_was_outvoted() {
             };
             cluster.view.audits.hear(&status);
         }
+        assert_matches!(&cluster.changes()[..], [Command::RecordEvent(_)], "it is not rebuilt");
         let changes = cluster.changes();
         assert_matches!(&changes[..], [Command::GiveUpPlace(it)] if it.raft_id == odd,
             "{changes:?}"
@@ -443,9 +493,9 @@ fn a_copy_that_never_ends_is_not_waited_for_for_good() {
     topology_mut(&mut cluster.view).shards[0].replicas[2].role = ReplicaRole::Learner.into();
     cluster.catches_up(3);
     status_mut(&mut cluster.view, 3).applied_index = 0;
-    let mut learning = sites::Learning::default();
+    let mut learning = Learners::default();
     let is_free = [1, 600, 601].map(|second| {
-        learning.traffic(Duration::from_secs(second), &cluster.view).begin(NodeId(1), NodeId(4))
+        learning.update(Duration::from_secs(second), &cluster.view).begin(NodeId(1), NodeId(4))
     });
     assert_eq!(is_free, [false, false, true]);
 }
@@ -652,9 +702,9 @@ fn a_copy_that_hears_no_primary_or_whose_disk_hangs_is_not_waited_for_long() {
         cluster.catches_up(3);
         status_mut(&mut cluster.view, 3).applied_index = 0;
         hinder(status_mut(&mut cluster.view, 3));
-        let mut learning = sites::Learning::default();
+        let mut learning = Learners::default();
         let is_free = [1, 30, 31].map(|second| {
-            learning.traffic(Duration::from_secs(second), &cluster.view).begin(NodeId(1), NodeId(4))
+            learning.update(Duration::from_secs(second), &cluster.view).begin(NodeId(1), NodeId(4))
         });
         assert_eq!(is_free, [false, false, true]);
     }

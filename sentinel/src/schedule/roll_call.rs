@@ -6,11 +6,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use holdfast_proto::ids::{NodeId, RaftId, ShardId};
+use holdfast_proto::ids::{RaftId, ShardId};
 use holdfast_proto::v1;
 use holdfast_proto::v1::order_request::Order;
 
-use crate::effect::NodeOrder;
+use crate::effect::{Effect, NodeOrder};
 use crate::health::view::ClusterView;
 
 /// Those who have answered first may fail while the last one is waited for, so a call that takes longer is repeated. The next one has
@@ -20,9 +20,8 @@ const PATIENCE_MAX: Duration = Duration::from_secs(24);
 
 /// Of the leading sentinel.
 #[derive(Debug, Default)]
-pub struct RollCalls {
+pub(super) struct RollCalls {
     calls: BTreeMap<ShardId, Call>,
-    orders: Vec<NodeOrder>,
 }
 
 #[derive(Debug)]
@@ -37,13 +36,14 @@ struct Call {
 
 impl RollCalls {
     /// Whether so many of the copies besides `leaver` have answered. It begins a call if there is none.
-    pub fn is_answered(
+    pub(super) fn is_answered(
         &mut self,
         now: Duration,
         view: &ClusterView,
         shard: &v1::ShardInfo,
         leaver: RaftId,
         needed: usize,
+        out: &mut Vec<Effect>,
     ) -> bool {
         let Some((primary, _)) = view.leading(shard.id()) else { return false };
         let occasion = (shard.epoch, leaver);
@@ -57,7 +57,8 @@ impl RollCalls {
         }
         let Some(entry) = call.entry else {
             call.since = now;
-            self.orders.push(order(primary, shard.id()));
+            let order = Order::WriteEmptyEntry(v1::WriteEmptyEntry {});
+            out.push(Effect::Order(NodeOrder { node: primary, shard: shard.id(), order }));
             return false;
         };
         // A replica applies only what its own disk has.
@@ -68,18 +69,9 @@ impl RollCalls {
     }
 
     /// What came of an order.
-    pub fn hear(&mut self, shard: ShardId, reply: Option<&v1::OrderReply>) {
+    pub(super) fn hear(&mut self, shard: ShardId, reply: Option<&v1::OrderReply>) {
         let Some(call) = self.calls.get_mut(&shard) else { return };
         let written = reply.filter(|reply| reply.done).and_then(|reply| reply.status.as_ref());
         call.entry = call.entry.max(written.map(|status| status.last_index));
     }
-
-    /// To the primaries that have to write something.
-    pub fn take_orders(&mut self) -> Vec<NodeOrder> {
-        std::mem::take(&mut self.orders)
-    }
-}
-
-fn order(node: NodeId, shard: ShardId) -> NodeOrder {
-    NodeOrder { node, shard, order: Order::WriteEmptyEntry(v1::WriteEmptyEntry {}) }
 }

@@ -12,7 +12,7 @@ use holdfast_proto::parameters::ClusterSettings;
 use holdfast_proto::v1::{AccessReply, ClusterSpec, NodeHealth, StatusReply, Topology};
 use holdfast_sentinel::reports;
 use holdfast_sentinel::reports::condition::{Condition, examine};
-use holdfast_sentinel::schedule::overcommit::Crowding;
+use holdfast_sentinel::schedule::overcommit::Overcommit;
 use indicatif::HumanBytes;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -187,8 +187,8 @@ fn examine_memory(status: &StatusReply, spec: &ClusterSpec) -> Vec<Advice> {
 }
 
 fn examine_crowding(topology: &Topology) -> Option<Advice> {
-    let crowding = Crowding::of(topology);
-    let crowded = topology.nodes.iter().filter(|node| crowding.is_crowded(node.id()));
+    let overcommit = Overcommit::of(topology);
+    let crowded = topology.nodes.iter().filter(|node| overcommit.is_overcommitted(node.id()));
     let nodes: Vec<String> = crowded.map(|node| reports::names::label(topology, node.id)).collect();
     let text = format!(
         "{} could not hold its replicas if the data grew to maxmemory: the system would kill it",
