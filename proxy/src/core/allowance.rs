@@ -1,9 +1,9 @@
 //! What the worker answers itself has an allowance, for all clients together. While that is spent, whoever has had a part
 //! in it, or asks for something costly, waits in a queue.
 
+use super::ClientKey;
 use super::clients::{Client, Clients, Stall};
 use super::index::ClientIndex;
-use super::{ClientKey, WorkerCore};
 use holdfast_proto::resp::RawRequest;
 use std::collections::VecDeque;
 
@@ -41,6 +41,8 @@ pub(super) struct Allowance {
     waiting: VecDeque<(ClientIndex, u32, usize)>,
     /// Who has just left the queue.
     turn: Option<ClientIndex>,
+    /// What the present local command has done, in steps of a few nanoseconds.
+    local_work: usize,
 }
 
 impl Allowance {
@@ -54,6 +56,20 @@ impl Allowance {
         self.is_in_debt() || !self.waiting.is_empty()
     }
 
+    /// Adds steps to those of the present local command.
+    pub(super) fn add_local_work(&mut self, steps: usize) {
+        self.local_work += steps;
+    }
+
+    pub(super) fn local_work(&self) -> usize {
+        self.local_work
+    }
+
+    /// The present local command has run for no client of this worker.
+    pub(super) fn forget_local_work(&mut self) {
+        self.local_work = 0;
+    }
+
     fn is_owed_by(&self, client: &Client) -> bool {
         client.spent_until_us > self.now_us + TRIFLE_US
     }
@@ -62,29 +78,27 @@ impl Allowance {
         self.waiting
             .retain(|&(index, generation, _)| clients.of_generation(index, generation).is_some());
     }
-}
-
-impl WorkerCore {
-    /// Whether the client has logged in, or need not.
-    pub fn is_known(&self, key: ClientKey) -> bool {
-        let client = self.clients.get(key.index);
-        client.is_some_and(|client| client.generation == key.generation && client.authenticated)
-    }
 
     /// A request has waited for something else, and thousands may go on with it: whether it is queued now.
-    pub(super) fn queue_resumed(&mut self, index: ClientIndex, request: &RawRequest) -> bool {
-        self.allowance.turn.take_if(|turn| *turn == index).is_none()
-            && self.allowance.is_short()
-            && self.queue_for_local_work(index, request)
+    pub(super) fn queue_resumed(
+        &mut self,
+        clients: &mut Clients,
+        index: ClientIndex,
+        request: &RawRequest,
+    ) -> bool {
+        self.turn.take_if(|turn| *turn == index).is_none()
+            && self.is_short()
+            && self.queue_for_local_work(clients, index, request)
     }
 
     pub(super) fn queue_for_local_work(
         &mut self,
+        clients: &mut Clients,
         index: ClientIndex,
         request: &RawRequest,
     ) -> bool {
-        let Some(client) = self.clients.get_mut(index) else { return false };
-        let owes = self.allowance.is_owed_by(client);
+        let Some(client) = clients.get_mut(index) else { return false };
+        let owes = self.is_owed_by(client);
         let may_cost = || match &client.transaction {
             Some(transaction) => {
                 request.arg(0).eq_ignore_ascii_case(b"exec")
@@ -97,97 +111,106 @@ impl WorkerCore {
         let waits = (owes || client.authenticated && may_cost()) && !client.account.is_internal();
         if waits {
             client.has_flooded |= !client.authenticated;
-            self.allowance.waiting.push_back((index, client.generation, STEPS_PER_TURN));
+            self.waiting.push_back((index, client.generation, STEPS_PER_TURN));
         }
         waits
     }
 
     /// Counts steps as in `local_work`, for the client and for all. What it sends next may have to wait.
-    pub(super) fn book_local_work(&mut self, index: ClientIndex, steps: usize) {
-        let Some(client) = self.clients.get_mut(index) else { return };
-        let (cost_us, now_us) = ((steps / STEPS_PER_US) as u64, self.allowance.now_us);
+    pub(super) fn book_local_work(
+        &mut self,
+        clients: &mut Clients,
+        index: ClientIndex,
+        steps: usize,
+    ) {
+        let Some(client) = clients.get_mut(index) else { return };
+        let (cost_us, now_us) = ((steps / STEPS_PER_US) as u64, self.now_us);
         client.spent_until_us = client.spent_until_us.max(now_us) + cost_us;
-        self.allowance.booked_us += cost_us;
-        let of_all = self.allowance.spent_until_us.max(now_us) + cost_us;
-        self.allowance.spent_until_us = of_all.min(now_us + DEBT_US_MAX);
+        self.booked_us += cost_us;
+        let of_all = self.spent_until_us.max(now_us) + cost_us;
+        self.spent_until_us = of_all.min(now_us + DEBT_US_MAX);
     }
 
     /// An error was made here, or a stranger was answered: thousands of those can wait to be accepted.
-    pub(super) fn book_refusal(&mut self, index: ClientIndex) {
-        let is_known = self.clients.get(index).is_some_and(|client| client.authenticated);
-        self.book_local_work(index, if is_known { 1000 } else { 10_000 });
+    pub(super) fn book_refusal(&mut self, clients: &mut Clients, index: ClientIndex) {
+        let is_known = clients.get(index).is_some_and(|client| client.authenticated);
+        self.book_local_work(clients, index, if is_known { 1000 } else { 10_000 });
     }
 
     /// So many bytes that the client has not sent were copied for it. Few are part of any command.
-    pub(super) fn book_copy(&mut self, index: ClientIndex, bytes: usize) {
+    pub(super) fn book_copy(&mut self, clients: &mut Clients, index: ClientIndex, bytes: usize) {
         const BYTES_PER_STEP: usize = 8;
-        self.book_local_work(index, bytes / BYTES_PER_STEP);
+        self.book_local_work(clients, index, bytes / BYTES_PER_STEP);
     }
 
     /// A local command has run.
-    pub(super) fn charge_local_work(&mut self, index: ClientIndex) {
+    pub(super) fn charge_local_work(&mut self, clients: &mut Clients, index: ClientIndex) {
         let steps = std::mem::take(&mut self.local_work);
-        self.book_local_work(index, steps);
+        self.book_local_work(clients, index, steps);
     }
 
     /// The client has sent blank lines, which get no answer.
     #[cold]
-    pub(super) fn book_blanks(&mut self, index: ClientIndex) {
-        let blanks = std::mem::take(&mut self.clients.blanks);
-        self.book_idle_input(index, blanks * STEPS_PER_BLANK);
+    pub(super) fn book_blanks(&mut self, clients: &mut Clients, index: ClientIndex) {
+        let blanks = std::mem::take(&mut clients.blanks);
+        self.book_idle_input(clients, index, blanks * STEPS_PER_BLANK);
     }
 
     /// What the client has sent lately has come in so many records of TLS.
-    pub fn client_records(&mut self, key: ClientKey, records: usize) {
-        let Some(client) = self.clients.of_generation(key.index, key.generation) else { return };
+    pub(super) fn book_records(&mut self, clients: &mut Clients, key: ClientKey, records: usize) {
+        let Some(client) = clients.of_generation(key.index, key.generation) else { return };
         client.spare_records =
             client.spare_records.saturating_sub(records.try_into().unwrap_or(i32::MAX));
         // Of one that waits, the requests are yet to be looked at.
         if client.spare_records < 0 && client.stall == Stall::None {
             let unpaid = std::mem::take(&mut client.spare_records).unsigned_abs() as usize;
-            self.book_idle_input(key.index, unpaid * STEPS_PER_RECORD);
+            self.book_idle_input(clients, key.index, unpaid * STEPS_PER_RECORD);
         }
     }
 
     /// Counts input that leads to nothing. Who has sent too much of it is not read from until its turn.
-    fn book_idle_input(&mut self, index: ClientIndex, steps: usize) {
-        let is_known = self.clients.get(index).is_some_and(|client| client.authenticated);
+    fn book_idle_input(&mut self, clients: &mut Clients, index: ClientIndex, steps: usize) {
+        let is_known = clients.get(index).is_some_and(|client| client.authenticated);
         let steps = steps * if is_known { 1 } else { 10 };
-        self.book_local_work(index, steps);
-        if let Some(client) = self.clients.get_mut(index)
+        self.book_local_work(clients, index, steps);
+        if let Some(client) = clients.get_mut(index)
             && client.stall == Stall::None
-            && self.allowance.is_short()
-            && self.allowance.is_owed_by(client)
+            && self.is_short()
+            && self.is_owed_by(client)
         {
             (client.stall, client.has_flooded) = (Stall::Throttled, true);
             // What it sends next is read only after its turn.
-            self.allowance.waiting.push_back((index, client.generation, STEPS_PER_TURN + steps));
+            self.waiting.push_back((index, client.generation, STEPS_PER_TURN + steps));
         }
     }
 
-    /// At each tick: those in the queue go on, one by one, for as long as the allowance lasts.
-    pub(super) fn pay_local_debt(&mut self) {
-        let passed_us = self.now_us - std::mem::replace(&mut self.allowance.ticked_us, self.now_us);
-        self.allowance.queue_spent_until_us =
-            self.allowance.queue_spent_until_us.max(self.allowance.now_us);
-        self.allowance.now_us += passed_us.min(Self::TICK.as_micros() as u64);
-        let now_us = self.allowance.now_us;
-        while (!self.allowance.is_in_debt() || self.allowance.queue_spent_until_us < now_us)
-            && let Some((index, generation, steps)) = self.allowance.waiting.pop_front()
-        {
-            if self.clients.of_generation(index, generation).is_some() {
-                let before_us = self.allowance.booked_us;
-                self.book_local_work(index, steps);
-                self.clients.unstall(vec![(index, generation)]);
-                self.allowance.turn = Some(index);
-                self.settle();
-                self.allowance.turn = None;
-                let allowance = &mut self.allowance;
-                let until_us =
-                    allowance.queue_spent_until_us + 2 * (allowance.booked_us - before_us);
-                allowance.queue_spent_until_us = until_us.min(now_us + DEBT_US_MAX);
+    /// At each tick: lets the allowance's own time pass.
+    pub(super) fn advance(&mut self, now_us: u64, passed_us_max: u64) {
+        let passed_us = now_us - std::mem::replace(&mut self.ticked_us, now_us);
+        self.queue_spent_until_us = self.queue_spent_until_us.max(self.now_us);
+        self.now_us += passed_us.min(passed_us_max);
+    }
+
+    /// Lets the next client in the queue go on, if the allowance lasts. The result is for [`Self::end_turn`].
+    pub(super) fn begin_turn(&mut self, clients: &mut Clients) -> Option<u64> {
+        while !self.is_in_debt() || self.queue_spent_until_us < self.now_us {
+            let (index, generation, steps) = self.waiting.pop_front()?;
+            if clients.of_generation(index, generation).is_some() {
+                let before_us = self.booked_us;
+                self.book_local_work(clients, index, steps);
+                clients.unstall(vec![(index, generation)]);
+                self.turn = Some(index);
+                return Some(before_us);
             }
         }
+        None
+    }
+
+    /// Charges the queue with what was booked since the turn began.
+    pub(super) fn end_turn(&mut self, before_us: u64) {
+        self.turn = None;
+        let until_us = self.queue_spent_until_us + 2 * (self.booked_us - before_us);
+        self.queue_spent_until_us = until_us.min(self.now_us + DEBT_US_MAX);
     }
 }
 

@@ -19,7 +19,7 @@ impl WorkerCore {
     /// To be called again and again, until all clients are gone.
     pub fn drain(&mut self, stage: Drain) {
         self.drain = Some(stage);
-        let indexes: Vec<ClientIndex> = self.clients.iter().map(|(index, _)| index).collect();
+        let indexes: Vec<ClientIndex> = self.base.clients.iter().map(|(index, _)| index).collect();
         for index in indexes {
             self.dismiss_if_draining(index);
         }
@@ -28,7 +28,7 @@ impl WorkerCore {
 
     pub(super) fn dismiss_if_draining(&mut self, index: ClientIndex) {
         let Some(stage) = self.drain else { return };
-        let Some(client) = self.clients.get_mut(index) else { return };
+        let Some(client) = self.base.clients.get_mut(index) else { return };
         let has_begun = !client.input.is_empty()
             || client.parked.is_some()
             || client.transaction.is_some()
@@ -37,14 +37,16 @@ impl WorkerCore {
             // A WATCH that is not answered yet, for one.
             || client.stall != Stall::None && client.blocked.is_none();
         // As if its time were up: an element that is on its way still arrives.
-        client.blocked.take_if(|blocked| self.upstream.unblock(*blocked, UnblockReason::Released));
+        client
+            .blocked
+            .take_if(|blocked| self.base.upstream.unblock(*blocked, UnblockReason::Released));
         if client.closing || has_begun && stage == Drain::Patient {
             return;
         }
         client.parked = None;
         client.close_when_answered();
         client.closing = client.outstanding() == 0;
-        self.end_replication_wait(index, None);
-        self.clients.mark(index);
+        self.inquiries.end_replication_wait(&mut self.base, index, None);
+        self.base.clients.mark(index);
     }
 }

@@ -12,12 +12,14 @@ use holdfast_proto::migration::LOADER_NAME;
 impl WorkerCore {
     /// Nothing more will come from the client. [`WorkerCore::client_output`] says when it is to be closed.
     pub fn client_input_ended(&mut self, key: ClientKey, now: Now) {
-        self.set_now(now);
-        let Some(client) = self.clients.of_generation(key.index, key.generation) else { return };
+        self.base.set_now(now);
+        let Some(client) = self.base.clients.of_generation(key.index, key.generation) else {
+            return;
+        };
         client.input_ended = true;
         if client.name() == LOADER_NAME.as_bytes() {
             // Its successor may be writing already.
-            self.clients.cut_off(key.index);
+            self.base.clients.cut_off(key.index);
         }
         self.close_if_finished(key.index);
         self.settle();
@@ -25,23 +27,27 @@ impl WorkerCore {
 
     /// Whether the client is dropped if it has hung up, with all of its input that is not executed yet.
     pub fn ends_with_hang_up(&self, key: ClientKey) -> bool {
-        self.clients.get(key.index).is_some_and(|client| {
+        self.base.clients.get(key.index).is_some_and(|client| {
             client.generation == key.generation
-                && (client.blocked.is_some_and(|handle| self.upstream.is_waiting(handle))
+                && (client.blocked.is_some_and(|handle| self.base.upstream.is_waiting(handle))
                     || client.stall == Stall::Paused
                     || client.is_over_rate() && !client.authenticated
                     || client.crawls()
-                    || self.now_us < client.backlog_until_us)
+                    || self.base.now_us < client.backlog_until_us)
         })
     }
 
     /// Once nothing more of a client's ended input can be executed, it is closed behind its last reply.
     pub(super) fn close_if_finished(&mut self, index: ClientIndex) {
-        let Some(client) = self.clients.get_mut(index).filter(|it| it.input_ended) else { return };
+        let Some(client) = self.base.clients.get_mut(index).filter(|it| it.input_ended) else {
+            return;
+        };
         let unanswered = match (client.stall, client.blocked) {
-            (Stall::Reply(reply), Some(handle)) if self.upstream.is_waiting(handle) => Some(reply),
+            (Stall::Reply(reply), Some(handle)) if self.base.upstream.is_waiting(handle) => {
+                Some(reply)
+            }
             // It may find an element without waiting. Its answer tells.
-            (_, Some(handle)) => return self.upstream.forbid_waiting(handle),
+            (_, Some(handle)) => return self.base.upstream.forbid_waiting(handle),
             (Stall::None | Stall::Paused, None) => None,
             _ => return,
         };
@@ -49,10 +55,10 @@ impl WorkerCore {
         (client.stall, client.parked) = (Stall::None, None);
         client.close_when_answered();
         client.closing |= client.outstanding() == 0;
-        self.abandon_blocked(index, blocked);
+        self.cross_shard.waits.abandon_blocked(&mut self.base, index, blocked);
         match unanswered {
-            Some(reply) => self.clients.answer(index, reply, b""),
-            None => self.clients.mark(index),
+            Some(reply) => self.base.clients.answer(index, reply, b""),
+            None => self.base.clients.mark(index),
         }
     }
 }

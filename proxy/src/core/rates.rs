@@ -5,12 +5,11 @@
 //!
 //! What was booked for a client that has left is given back, and those behind it move up.
 
-use super::WorkerCore;
-use super::clients::Stall;
+use super::base::Base;
 use super::index::ClientIndex;
-use holdfast_proto::resp::RawRequest;
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 const SECOND_NS: u64 = 1_000_000_000;
@@ -81,62 +80,55 @@ pub(super) struct Rates {
     reviewed_us: u64,
 }
 
-impl WorkerCore {
+impl Rates {
     /// Has this worker count together with the others of its proxy.
-    pub fn share_limits(&mut self, shared: SharedLimits) {
-        self.rates.shared = shared;
-        self.take_rates();
+    pub(super) fn share(&mut self, base: &mut Base, shared: SharedLimits) {
+        self.shared = shared;
+        self.take_rates(base);
     }
 
     /// The limits have changed: nobody goes on waiting for an old one.
-    pub(super) fn take_rates(&mut self) {
-        let (rates, of_all) = (&mut self.rates, self.settings.rate_limit);
-        rates.of_all = (of_all > 0).then(|| rates.shared.limit("", of_all));
-        let by_user = self.settings.user_rate_limits.iter();
-        rates.by_user =
-            by_user.map(|(user, rate)| (user.to_owned(), rates.shared.limit(user, rate))).collect();
-        rates.shared.forget_unused();
-        self.release_throttled(u64::MAX);
+    pub(super) fn take_rates(&mut self, base: &mut Base) {
+        let of_all = base.settings.rate_limit;
+        self.of_all = (of_all > 0).then(|| self.shared.limit("", of_all));
+        let by_user = base.settings.user_rate_limits.iter();
+        self.by_user =
+            by_user.map(|(user, rate)| (user.to_owned(), self.shared.limit(user, rate))).collect();
+        self.shared.forget_unused();
+        self.release_throttled(base, u64::MAX);
     }
 
-    /// Runs a new request now, or when its turn has come.
     #[inline]
-    pub(super) fn dispatch_in_turn(&mut self, index: ClientIndex, request: RawRequest) {
-        let limited = self.rates.of_all.is_some() || !self.rates.by_user.is_empty();
-        let is_short = self.allowance.is_short();
-        if limited && self.throttle(index) || is_short && self.queue_for_local_work(index, &request)
-        {
-            return self.clients.park(index, request, Stall::Throttled);
-        }
-        self.dispatch(index, request);
+    pub(super) fn is_limited(&self) -> bool {
+        self.of_all.is_some() || !self.by_user.is_empty()
     }
 
-    fn throttle(&mut self, index: ClientIndex) -> bool {
-        let Some(client) = self.clients.get(index) else { return false };
+    /// Books a command, and says whether it has to wait.
+    pub(super) fn throttle(&mut self, base: &Base, index: ClientIndex) -> bool {
+        let Some(client) = base.clients.get(index) else { return false };
         // Strangers must not spend the allowance of others, and operators must get through.
         if !client.authenticated || client.account.is_internal() {
             return false;
         }
-        let limits = [self.rates.of_all.as_ref(), self.rates.by_user.get(&client.account.name)];
+        let limits = [self.of_all.as_ref(), self.by_user.get(&client.account.name)];
         let due_us =
-            limits.iter().flatten().map(|limit| limit.book(self.now_us)).max().unwrap_or(0);
-        if due_us > self.now_us {
+            limits.iter().flatten().map(|limit| limit.book(base.now_us)).max().unwrap_or(0);
+        if due_us > base.now_us {
             let booking = limits.map(Option::<&_>::cloned);
-            self.rates.waiting.insert((due_us, index, client.generation), booking);
+            self.waiting.insert((due_us, index, client.generation), booking);
         }
-        due_us > self.now_us
+        due_us > base.now_us
     }
 
     /// Or thousands who connect, ask and leave would have spent the allowance of the next minutes.
-    pub(super) fn review_bookings(&mut self) {
-        let rates = &mut self.rates;
-        if self.now_us < rates.reviewed_us + REVIEW_EVERY_US {
+    pub(super) fn review_bookings(&mut self, base: &mut Base) {
+        if base.now_us < self.reviewed_us + REVIEW_EVERY_US {
             return;
         }
-        rates.reviewed_us = self.now_us;
-        self.allowance.forget_departed(&mut self.clients);
-        rates.waiting.retain(|&(_, index, generation), booking| {
-            let is_there = self.clients.of_generation(index, generation).is_some();
+        self.reviewed_us = base.now_us;
+        base.allowance.forget_departed(&mut base.clients);
+        self.waiting.retain(|&(_, index, generation), booking| {
+            let is_there = base.clients.of_generation(index, generation).is_some();
             if !is_there {
                 booking.iter().flatten().for_each(|limit| limit.give_back());
             }
@@ -152,17 +144,17 @@ impl WorkerCore {
             });
             ((turns.max().unwrap_or(due_us).min(due_us), index, generation), booking)
         };
-        rates.waiting = std::mem::take(&mut rates.waiting).into_iter().rev().map(move_up).collect();
+        self.waiting = std::mem::take(&mut self.waiting).into_iter().rev().map(move_up).collect();
     }
 
-    pub(super) fn release_throttled(&mut self, until_us: u64) {
+    pub(super) fn release_throttled(&mut self, base: &mut Base, until_us: u64) {
         let mut due = Vec::new();
-        while let Some((&(due_us, index, generation), _)) = self.rates.waiting.first_key_value()
+        while let Some((&(due_us, index, generation), _)) = self.waiting.first_key_value()
             && due_us <= until_us
         {
-            self.rates.waiting.pop_first();
+            self.waiting.pop_first();
             due.push((index, generation));
         }
-        self.clients.unstall(due);
+        base.clients.unstall(due);
     }
 }

@@ -10,22 +10,21 @@ mod pace;
 mod replies;
 mod withheld;
 
+use super::upstream::Asker;
+use super::{CLIENT_COUNT_BITS, CLIENT_COUNT_MASK, ClientKey, CoreConfig};
 use crate::core::index::ClientIndex;
 use budget::Budget;
 pub use budget::Excess;
+use bytes::BytesMut;
 pub(crate) use client::{Client, Stall, Watches};
 pub(crate) use heavy_writes::{is_heavy_in_transaction, is_heavy_write, is_long_write};
+use holdfast_proto::migration::LOADER_NAME;
+use holdfast_proto::resp::{Decoded, Decoder, Limits, RawRequest, encode};
 use index_vec::IndexVec;
 use limits::OutputLimits;
 pub(crate) use replies::ReplyMode;
-pub(crate) use withheld::Place;
-
-use super::ClientKey;
-use super::upstream::Asker;
-use bytes::BytesMut;
-use holdfast_proto::migration::LOADER_NAME;
-use holdfast_proto::resp::{Decoded, Decoder, Limits, RawRequest, encode};
 use std::collections::BTreeMap;
+pub(crate) use withheld::Place;
 
 /// Of an unfinished request this long it is remembered how far it is understood; a shorter one is
 /// looked at afresh when more of it comes.
@@ -44,6 +43,8 @@ pub(crate) struct Clients {
     entries: IndexVec<ClientIndex, Option<Box<Client>>>,
     free: Vec<ClientIndex>,
     generation: u32,
+    /// How many ids were given.
+    id_count: u64,
     /// Each invalidation that is redirected looks its receiver up.
     by_id: BTreeMap<u64, ClientIndex>,
     /// Of authenticated clients' requests.
@@ -79,6 +80,7 @@ impl Clients {
             entries: IndexVec::new(),
             free: Vec::new(),
             generation: 0,
+            id_count: 0,
             by_id: BTreeMap::new(),
             limits: Limits::AUTHENTICATED,
             output_limits: OutputLimits::new(),
@@ -101,6 +103,15 @@ impl Clients {
 
     pub(crate) fn len(&self) -> usize {
         self.entries.len() - self.free.len()
+    }
+
+    /// Unique over the processes and workers of a cluster, below 2^53 so that every client library
+    /// can hold it: proxy id, then a count that the workers of the process share out.
+    pub(crate) fn fresh_id(&mut self, config: &CoreConfig) -> u64 {
+        self.id_count += 1;
+        let workers = u64::from(config.worker_count.max(1));
+        let count = self.id_count * workers + u64::from(config.worker_index);
+        (config.proxy_id & 0xffff) << CLIENT_COUNT_BITS | (count & CLIENT_COUNT_MASK)
     }
 
     /// Adds a client that `make` builds from its generation.

@@ -4,7 +4,7 @@
 //! Of the other commands it takes a sample, since they are what gains from keys that are spread.
 
 use super::routing::is_logged;
-use crate::core::WorkerCore;
+use crate::core::base::Base;
 use crate::core::index::ClientIndex;
 use holdfast_proto::command::{self, CommandSpec, Plan};
 use holdfast_proto::placement::Placement;
@@ -121,12 +121,11 @@ impl Census {
         seen.crossed += u64::from(crosses);
         seen.binds |= !keys.is_loose;
     }
-}
 
-impl WorkerCore {
     /// Counts a command that may have several keys. `crosses`: they are on several shards.
     pub(super) fn take_census(
         &mut self,
+        base: &Base,
         index: ClientIndex,
         spec: &'static CommandSpec,
         request: &RawRequest,
@@ -141,25 +140,25 @@ impl WorkerCore {
             plan => plan == Plan::Script,
         };
         let (db, mut keys) =
-            (self.db_of(index), Footprint { is_loose: !binds, ..Default::default() });
+            (base.db_of(index), Footprint { is_loose: !binds, ..Default::default() });
         if binds {
-            keys.add_command(&self.settings.colocation_rules, db, spec, request);
+            keys.add_command(&base.settings.colocation_rules, db, spec, request);
         } else if crosses && spec.first_key == 1 {
             let step = if spec.plan == Plan::Pairs { 2 } else { 1 };
             request.iter().skip(1).step_by(step).for_each(|key| keys.add_prefix_of(key));
-            self.sample(spec, request);
+            self.sample(base, spec, request);
         }
-        self.census.note(spec.name, db, keys, crosses);
+        self.note(spec.name, db, keys, crosses);
     }
 
     /// Called for each command that goes to one shard, or whose keys have nothing to do with each other.
     #[inline]
-    pub(super) fn sample(&mut self, spec: &CommandSpec, request: &RawRequest) {
-        if self.stats.commands.is_multiple_of(SAMPLE_EVERY)
+    pub(super) fn sample(&mut self, base: &Base, spec: &CommandSpec, request: &RawRequest) {
+        if base.stats.commands.is_multiple_of(SAMPLE_EVERY)
             && spec.first_key == 1
             && request.len() > 1
         {
-            let (others, prefix) = (&mut self.census.others, prefix_of(request.arg(1)));
+            let (others, prefix) = (&mut self.others, prefix_of(request.arg(1)));
             if others.len() < KINDS_MAX || others.contains_key(prefix) {
                 *others.entry(prefix.to_vec()).or_default() += SAMPLE_EVERY;
             }
@@ -167,8 +166,8 @@ impl WorkerCore {
     }
 
     /// What was counted since the last call.
-    pub fn take_traffic(&mut self) -> v1::Traffic {
-        let before = std::mem::replace(&mut self.census.commands_before, self.stats.commands);
+    pub(crate) fn take_traffic(&mut self, base: &mut Base) -> v1::Traffic {
+        let before = std::mem::replace(&mut self.commands_before, base.stats.commands);
         let named = |((name, db, prefixes), seen): (Kind, v1::Meeting)| v1::Meeting {
             command: name.to_uppercase(),
             database: db.into(),
@@ -178,15 +177,14 @@ impl WorkerCore {
                 .collect(),
             ..seen
         };
-        let meetings: Vec<_> =
-            std::mem::take(&mut self.census.meetings).into_iter().map(named).collect();
-        let others = std::mem::take(&mut self.census.others).into_iter();
+        let meetings: Vec<_> = std::mem::take(&mut self.meetings).into_iter().map(named).collect();
+        let others = std::mem::take(&mut self.others).into_iter();
         v1::Traffic {
             others: others
                 .map(|(prefix, count)| (String::from_utf8_lossy(&prefix).into(), count))
                 .collect(),
             // CONFIG RESETSTAT begins the count anew.
-            commands: self.stats.commands.checked_sub(before).unwrap_or(self.stats.commands),
+            commands: base.stats.commands.checked_sub(before).unwrap_or(base.stats.commands),
             crossed: meetings.iter().map(|it| it.crossed).sum(),
             meetings,
         }

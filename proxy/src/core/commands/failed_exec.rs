@@ -5,7 +5,7 @@
 //! commands in the wrong database or as the wrong user. So the connection is closed behind the error, and what was
 //! pipelined behind `EXEC` is not executed. Client libraries set their state up anew when they reconnect.
 
-use crate::core::WorkerCore;
+use crate::core::base::Base;
 use crate::core::index::ClientIndex;
 use holdfast_proto::command;
 use holdfast_proto::resp::RawRequest;
@@ -20,12 +20,10 @@ pub(super) fn changes_connection(request: &RawRequest) -> bool {
     })
 }
 
-impl WorkerCore {
-    /// Closes the connection once the failed EXEC, and all before it, is answered.
-    pub(super) fn close_after_failed_exec(&mut self, index: ClientIndex) {
-        let Some(client) = self.clients.get_mut(index) else { return };
-        client.close_when_answered();
-        client.closing |= client.outstanding() == 0;
-        self.clients.mark(index);
-    }
+/// Closes the connection once the failed EXEC, and all before it, is answered.
+pub(super) fn close_after_failed_exec(base: &mut Base, index: ClientIndex) {
+    let Some(client) = base.clients.get_mut(index) else { return };
+    client.close_when_answered();
+    client.closing |= client.outstanding() == 0;
+    base.clients.mark(index);
 }

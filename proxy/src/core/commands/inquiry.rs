@@ -2,7 +2,7 @@
 //! SAVE and its kin. Nodes keep no state for them, so a failover between two rounds needs no care.
 
 use super::local::{Checkpointing, ReplicationWait};
-use crate::core::WorkerCore;
+use crate::core::base::Base;
 use crate::core::clients::Stall;
 use crate::core::index::{ClientIndex, ShardIndex};
 use crate::core::stats::NO_COMMAND;
@@ -58,30 +58,28 @@ impl Inquiries {
     pub(crate) fn blocked_clients(&self) -> usize {
         self.goals().filter(|goal| matches!(goal, Goal::Replication(_))).count()
     }
-}
 
-impl WorkerCore {
     /// Begins an inquiry whose result is this client's next reply. The client waits for it.
-    pub(super) fn inquire_for(&mut self, index: ClientIndex, goal: Goal) {
-        let Some(client) = self.clients.get_mut(index) else { return };
+    pub(super) fn inquire_for(&mut self, base: &mut Base, index: ClientIndex, goal: Goal) {
+        let Some(client) = base.clients.get_mut(index) else { return };
         let reply = client.expect_reply();
         client.stall = Stall::Reply(reply);
         let asker = Asker { client: index, generation: client.generation, reply };
-        self.inquire(Some(asker), goal);
+        self.inquire(base, Some(asker), goal);
     }
 
-    pub(super) fn inquire(&mut self, asker: Option<Asker>, goal: Goal) {
-        self.inquiries.last_id += 1;
-        let id = self.inquiries.last_id;
+    pub(super) fn inquire(&mut self, base: &mut Base, asker: Option<Asker>, goal: Goal) {
+        self.last_id += 1;
+        let id = self.last_id;
         let inquiry =
-            Inquiry { asker, goal, begun_us: self.now_us, unanswered: 0, answers: Vec::new() };
-        self.inquiries.open.insert(id, inquiry);
-        self.begin_round(id);
+            Inquiry { asker, goal, begun_us: base.now_us, unanswered: 0, answers: Vec::new() };
+        self.open.insert(id, inquiry);
+        self.begin_round(base, id);
     }
 
-    fn begin_round(&mut self, id: u64) {
-        let Some(inquiry) = self.inquiries.open.get_mut(&id) else { return };
-        let map = self.upstream.map();
+    fn begin_round(&mut self, base: &mut Base, id: u64) {
+        let Some(inquiry) = self.open.get_mut(&id) else { return };
+        let map = base.upstream.map();
         let questions: Vec<(ShardIndex, Kind, Bytes)> = match &mut inquiry.goal {
             Goal::Replication(wait) => wait.questions(map),
             Goal::Checkpoint(save) => save.questions(map),
@@ -89,14 +87,14 @@ impl WorkerCore {
         };
         inquiry.unanswered = questions.len();
         let client =
-            inquiry.asker.and_then(|it| self.clients.of_generation(it.client, it.generation));
+            inquiry.asker.and_then(|it| base.clients.of_generation(it.client, it.generation));
         for (shard, kind, body) in questions {
-            self.upstream.submit(Draft {
+            base.upstream.submit(Draft {
                 owner: Owner::Inquiry { id },
                 kind,
                 flags: flags::KEYLESS,
                 db: 0,
-                slot: self.upstream.map().keyless_slot(shard),
+                slot: base.upstream.map().keyless_slot(shard),
                 shard,
                 depends_on: client.as_ref().map_or(Handle::NOWHERE, |it| it.last_write(shard)),
                 command: NO_COMMAND,
@@ -105,52 +103,60 @@ impl WorkerCore {
         }
     }
 
-    /// A shard has answered, or its request was given up with an error.
-    pub(crate) fn inquiry_answered(&mut self, id: u64, shard: ShardIndex, payload: &[u8]) {
-        let Some(inquiry) = self.inquiries.open.get_mut(&id) else { return };
+    /// A shard has answered, or its request was given up with an error. Returns the answers that end an inquiry for
+    /// [`Goal::ReadOnlyFunctions`].
+    pub(crate) fn inquiry_answered(
+        &mut self,
+        base: &mut Base,
+        id: u64,
+        shard: ShardIndex,
+        payload: &[u8],
+    ) -> Option<Vec<(ShardIndex, Bytes)>> {
+        let inquiry = self.open.get_mut(&id)?;
         inquiry.answers.push((shard, Bytes::copy_from_slice(payload)));
         inquiry.unanswered -= 1;
         if inquiry.unanswered > 0 {
-            return;
+            return None;
         }
         let answers = std::mem::take(&mut inquiry.answers);
-        let is_eager = self.now_us < inquiry.begun_us + EAGER_US;
+        let is_eager = base.now_us < inquiry.begun_us + EAGER_US;
         let step = match &mut inquiry.goal {
             Goal::Replication(wait) => wait.step(&answers),
             Goal::Checkpoint(save) => save.step(&answers),
             Goal::ReadOnlyFunctions => {
-                self.take_readonly_functions(&answers);
-                Step::Done(Bytes::new())
+                self.end_inquiry(base, id, b"");
+                return Some(answers);
             }
         };
         match step {
-            Step::Done(reply) => self.end_inquiry(id, &reply),
-            Step::Next => self.begin_round(id),
-            Step::Later if is_eager => self.upstream.hurry_up(),
+            Step::Done(reply) => self.end_inquiry(base, id, &reply),
+            Step::Next => self.begin_round(base, id),
+            Step::Later if is_eager => base.upstream.hurry_up(),
             Step::Later => {}
         }
+        None
     }
 
-    fn end_inquiry(&mut self, id: u64, reply: &[u8]) {
-        let asker = self.inquiries.open.remove(&id).and_then(|inquiry| inquiry.asker);
-        if let Some(asker) = asker.filter(|asker| self.clients.is_connected(*asker)) {
-            self.clients.answer(asker.client, asker.reply, reply);
+    fn end_inquiry(&mut self, base: &mut Base, id: u64, reply: &[u8]) {
+        let asker = self.open.remove(&id).and_then(|inquiry| inquiry.asker);
+        if let Some(asker) = asker.filter(|asker| base.clients.is_connected(*asker)) {
+            base.clients.answer(asker.client, asker.reply, reply);
         }
     }
 
     /// Ends the waits whose time is up, and begins the rounds that are due.
-    pub(crate) fn tick_inquiries(&mut self) {
-        let ids: Vec<u64> = self.inquiries.open.keys().copied().collect();
+    pub(crate) fn tick(&mut self, base: &mut Base) {
+        let ids: Vec<u64> = self.open.keys().copied().collect();
         for id in ids {
-            let Inquiry { asker, goal, unanswered, .. } = &self.inquiries.open[&id];
-            let has_left = asker.is_some_and(|asker| !self.clients.is_connected(asker));
+            let Inquiry { asker, goal, unanswered, .. } = &self.open[&id];
+            let has_left = asker.is_some_and(|asker| !base.clients.is_connected(asker));
             match goal {
-                Goal::Replication(wait) if has_left || wait.is_over(self.now_us) => {
-                    self.end_inquiry(id, &wait.reply());
+                Goal::Replication(wait) if has_left || wait.is_over(base.now_us) => {
+                    self.end_inquiry(base, id, &wait.reply());
                 }
                 _ if *unanswered > 0 => {}
-                _ if has_left => self.end_inquiry(id, b""),
-                _ => self.begin_round(id),
+                _ if has_left => self.end_inquiry(base, id, b""),
+                _ => self.begin_round(base, id),
             }
         }
     }
@@ -158,18 +164,19 @@ impl WorkerCore {
     /// Ends a client's WAIT or WAITAOF with this error, or else as if its time were up. False: it is in neither.
     pub(crate) fn end_replication_wait(
         &mut self,
+        base: &mut Base,
         index: ClientIndex,
         error: Option<Bytes>,
     ) -> bool {
-        let is_its = |asker: Asker| asker.client == index && self.clients.is_connected(asker);
-        let found = self.inquiries.open.iter().find_map(|(id, inquiry)| match &inquiry.goal {
+        let is_its = |asker: Asker| asker.client == index && base.clients.is_connected(asker);
+        let found = self.open.iter().find_map(|(id, inquiry)| match &inquiry.goal {
             Goal::Replication(wait) if inquiry.asker.is_some_and(is_its) => {
                 Some((*id, wait.reply()))
             }
             _ => None,
         });
         let Some((id, reply)) = found else { return false };
-        self.end_inquiry(id, &error.unwrap_or(reply));
+        self.end_inquiry(base, id, &error.unwrap_or(reply));
         true
     }
 }

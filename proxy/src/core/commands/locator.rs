@@ -21,7 +21,7 @@ impl Locator<'_> {
         }
     }
 
-    pub(super) fn route(&self, db: u16, spec: &'static CommandSpec, args: &[&[u8]]) -> Route {
+    pub(crate) fn route(&self, db: u16, spec: &'static CommandSpec, args: &[&[u8]]) -> Route {
         let Ok(positions) = command::keys(spec, args) else { return Route::Invalid };
         let mut keys = positions.iter().map(|position| args[position.index as usize]);
         let Some(first) = keys.next() else {

@@ -10,60 +10,62 @@ mod cross_shard;
 mod exec_body;
 mod failed_exec;
 mod inquiry;
-mod local;
+pub(super) mod local;
 mod locator;
 mod monitor;
-mod moves;
-mod other_workers;
-mod pause;
+pub(super) mod moves;
+pub(super) mod other_workers;
+pub(super) mod pause;
 mod profile;
 mod proposals;
 mod pubsub;
-mod redirect;
-mod routing;
+pub(super) mod redirect;
+pub(super) mod routing;
 mod scan;
 mod scatter;
 mod script;
 mod slow;
 mod snapshot_read;
-mod tracking;
-mod transaction;
+pub(super) mod tracking;
+pub(super) mod transaction;
 mod turns;
 mod users;
-mod watch;
+pub(super) mod watch;
 
 pub(crate) use census::Census;
-pub(crate) use cross_shard::CrossShard;
+pub(crate) use cross_shard::{CrossShard, Ended, Habits};
 pub(crate) use inquiry::Inquiries;
 pub(crate) use local::{LatencyMonitor, Sleepers};
 pub(crate) use locator::Locator;
 pub(crate) use monitor::Monitors;
-pub(crate) use other_workers::{SILENCE, WorkersAsk, only_reads};
+pub(crate) use other_workers::{SILENCE, WorkersAsks, only_reads};
 pub(crate) use pause::ReadOnlyFunctions;
 pub(crate) use profile::refused;
 pub use proposals::{Change, ChangeError};
-pub(crate) use proposals::{ChangePlace, Proposal};
+pub(crate) use proposals::{ChangePlace, Proposals};
 pub use pubsub::room::Registered;
 pub(crate) use pubsub::{PubSub, Subscriptions};
 pub use redirect::Redirected;
 pub(crate) use scatter::Scatters;
 pub(crate) use script::Scripts;
 pub(crate) use slow::SlowRequests;
-pub(crate) use snapshot_read::{Group as SnapshotGroup, Marks as SnapshotMarks, SnapshotRead};
+pub(crate) use snapshot_read::SnapshotReads;
 pub(crate) use tracking::{Tracking, TrackingTable};
 pub(crate) use transaction::{ExecRest, Transaction};
 pub use users::ParsedUsers;
-pub(crate) use users::{Account, RefusalLog, Users};
+pub(crate) use users::{Account, Recheck, RefusalLog, Users};
 pub(crate) use watch::Unguarded;
 
 use super::clients::{ReplyMode, Stall, is_heavy_write, is_long_write};
 use crate::core::allowance::{STEPS_PER_DROPPED_REPLY, STEPS_PER_REPLY_BYTE};
+use crate::core::base::Base;
 use crate::core::index::ClientIndex;
 use crate::core::{WorkerCore, respond, stats};
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use holdfast_proto::command::{self, CommandSpec, Plan, UnknownCommand, flag};
-use holdfast_proto::resp::{RawRequest, encode};
+use holdfast_proto::resp::RawRequest;
 use local::{Handler, LocalCommand, SENTINEL, debug_object, handler_of, may_debug};
+use other_workers::Merge;
 use pubsub::confinement_error;
 use routing::is_logged;
 
@@ -81,8 +83,8 @@ pub(crate) struct Resolved {
 
 impl WorkerCore {
     /// One command of a client.
-    pub(crate) fn dispatch(&mut self, index: ClientIndex, request: RawRequest) {
-        let Some(client) = self.clients.get_mut(index) else { return };
+    pub(super) fn dispatch(&mut self, index: ClientIndex, request: RawRequest) {
+        let Some(client) = self.base.clients.get_mut(index) else { return };
         if client.reply_mode == ReplyMode::SkipNext {
             client.reply_mode = ReplyMode::Skip;
         }
@@ -90,7 +92,8 @@ impl WorkerCore {
             client.tracking.is_some() && !request.arg(0).eq_ignore_ascii_case(b"client");
         self.dispatch_checked(index, request);
         // What has to wait comes here again, and what was said before it still holds.
-        let Some(client) = self.clients.get_mut(index).filter(|client| client.parked.is_none())
+        let Some(client) =
+            self.base.clients.get_mut(index).filter(|client| client.parked.is_none())
         else {
             return;
         };
@@ -104,72 +107,93 @@ impl WorkerCore {
     }
 
     fn dispatch_checked(&mut self, index: ClientIndex, request: RawRequest) {
-        if let Some(reply) = self.follow_map(index) {
-            return self.clients.park(index, request, Stall::Reply(reply));
+        if let Some(reply) = moves::follow_map(&mut self.base, index) {
+            return self.base.clients.park(index, request, Stall::Reply(reply));
         }
-        let Some(client) = self.clients.get_mut(index) else { return };
-        let resolved = match Self::resolve(&request) {
+        let Some(client) = self.base.clients.get_mut(index) else { return };
+        let resolved = match resolve(&request) {
             Ok(resolved) => resolved,
             Err(_) if client.authenticated && is_sentinel(&request) => {
                 return self.run_local(index, stats::NO_COMMAND, &request, SENTINEL);
             }
             Err(_) if is_sentinel(&request) => {
-                return self.reject(index, stats::NO_COMMAND, respond::NOAUTH);
+                return self.base.reject(index, stats::NO_COMMAND, respond::NOAUTH);
             }
-            Err(_) if is_http(&request) => return self.cut_off(index),
-            Err((command, text)) => return self.reject(index, command, &text),
+            Err(_) if is_http(&request) => return cut_off(&mut self.base, index),
+            Err((command, text)) => return self.base.reject(index, command, &text),
         };
-        if self.snapshot_group.is_some()
-            && !self.joins_group(index, resolved, &request)
-            && let Some(last) = self.close_group().filter(|last| last.client == index)
-            && self.clients.get(index).is_some_and(|client| client.stall != Stall::None)
+        if self.snapshot_reads.has_group()
+            && !self.snapshot_reads.joins_group(&self.base, index, resolved, &request)
+            && let Some(last) =
+                self.snapshot_reads.close_group(&mut self.base).filter(|last| last.client == index)
+            && self.base.clients.get(index).is_some_and(|client| client.stall != Stall::None)
         {
-            return self.clients.park(index, request, Stall::Reply(last.reply));
+            return self.base.clients.park(index, request, Stall::Reply(last.reply));
         }
-        let Some(client) = self.clients.get_mut(index) else { return };
+        let Some(client) = self.base.clients.get_mut(index) else { return };
         client.last_command = Some(resolved.spec);
         if !client.authenticated && !resolved.spec.flags.has(flag::NO_AUTH) {
-            return self.reject(index, resolved.index, respond::NOAUTH);
+            return self.base.reject(index, resolved.index, respond::NOAUTH);
         }
         if request.raw.len() > WORDS_BYTES_MAX && takes_words(resolved) {
             let name = resolved.spec.name;
             let text = format!("ERR '{name}' may have {WORDS_BYTES_MAX} bytes of arguments");
-            return self.reject(index, resolved.index, &text);
+            return self.base.reject(index, resolved.index, &text);
         }
         if self.refused.get(resolved.index as usize) == Some(&true) && !client.account.is_internal()
         {
-            return self.reject(index, resolved.index, &profile::text(resolved.spec.name));
+            return self.base.reject(index, resolved.index, &profile::text(resolved.spec.name));
         }
-        if self.settings.max_databases != 0
+        if self.base.settings.max_databases != 0
             && !client.account.is_internal()
-            && profile::names_database_from(self.settings.max_databases, resolved.spec, &request)
+            && profile::names_database_from(
+                self.base.settings.max_databases,
+                resolved.spec,
+                &request,
+            )
         {
-            return self.reject(index, resolved.index, respond::DB_OUT_OF_RANGE);
+            return self.base.reject(index, resolved.index, respond::DB_OUT_OF_RANGE);
         }
-        if self.refuse_unpermitted(index, resolved, &request) {
+        if users::refuse_unpermitted(&mut self.base, &mut self.refusals, index, resolved, &request)
+        {
             return;
         }
-        if self.clients.pause.is_some()
-            && let Some(stall) = self.stall_for_pause(index, resolved.spec, &request)
+        if self.base.clients.pause.is_some()
+            && let Some(stall) = self.readonly_functions.stall_for_pause(
+                &mut self.base,
+                &mut self.inquiries,
+                &self.scripts,
+                index,
+                resolved.spec,
+                &request,
+            )
         {
-            return self.clients.park(index, request, stall);
+            return self.base.clients.park(index, request, stall);
         }
-        let Some(client) = self.clients.get_mut(index) else { return };
+        let Some(client) = self.base.clients.get_mut(index) else { return };
         if let Some(text) = confinement_error(client, resolved.spec.name) {
-            return self.reject(index, resolved.index, &text);
+            return self.base.reject(index, resolved.index, &text);
         }
         if !resolved.spec.name.starts_with("client") {
             client.begin_tracked_command();
         }
         let leaves = matches!(resolved.spec.name, "quit" | "reset");
         if client.transaction.is_some() && !leaves && !resolved.handler.runs_inside_multi() {
-            return self.queue_in_transaction(index, resolved, request);
+            return transaction::queue_in_transaction(
+                &mut self.base,
+                &self.habits,
+                &mut self.scripts,
+                index,
+                resolved,
+                request,
+            );
         }
         if is_logged(resolved.spec, &request) || matches!(resolved.handler, Handler::Exec) {
             let has_reads = client.has_open_reads();
-            let slot =
-                has_reads.then(|| self.single_key_slot(index, &resolved, &request)).flatten();
-            let Some(client) = self.clients.get_mut(index) else { return };
+            let slot = has_reads
+                .then(|| routing::single_key_slot(&self.base, index, &resolved, &request))
+                .flatten();
+            let Some(client) = self.base.clients.get_mut(index) else { return };
             let is_heavy = match &client.transaction {
                 Some(transaction) => transaction.heavy,
                 None => {
@@ -180,43 +204,43 @@ impl WorkerCore {
             };
             let mut awaited = client.read_before_write(slot);
             if is_heavy && awaited.is_none() {
-                awaited = client.admit_heavy_write(self.now_us);
+                awaited = client.admit_heavy_write(self.base.now_us);
             }
             if let Some(reply) = awaited {
-                return self.clients.park(index, request, Stall::Reply(reply));
+                return self.base.clients.park(index, request, Stall::Reply(reply));
             }
         }
         if ends_messages(resolved.spec)
-            && let Some(client) = self.clients.get(index)
+            && let Some(client) = self.base.clients.get(index)
             && let Some(reply) = client.last_outstanding()
         {
-            return self.clients.park(index, request, Stall::Reply(reply));
+            return self.base.clients.park(index, request, Stall::Reply(reply));
         }
-        if !self.is_watched() {
+        if !self.monitors.is_watched() {
             return self.run(index, resolved, request);
         }
         let shown = request.clone();
         self.run(index, resolved, request);
         // What had to wait is shown when it runs.
-        if self.clients.get(index).is_some_and(|client| client.parked.is_none()) {
-            self.feed_monitors(index, resolved.spec, &shown);
+        if self.base.clients.get(index).is_some_and(|client| client.parked.is_none()) {
+            self.monitors.feed_monitors(&mut self.base, index, resolved.spec, &shown);
         }
     }
 
     fn run(&mut self, index: ClientIndex, resolved: Resolved, request: RawRequest) {
-        let goes_alone = self.topology.resharding.is_some()
+        let goes_alone = self.base.topology.resharding.is_some()
             && (moves::goes_alone(&resolved, &request)
-                || self.reads_behind_write(index, &resolved)
-                || self.may_change_slot(index, &resolved, &request));
+                || moves::reads_behind_write(&self.base, index, &resolved)
+                || moves::may_change_slot(&self.base, index, &resolved, &request));
         self.run_handler(index, resolved, request);
         if goes_alone {
-            self.stall_for_last_reply(index);
+            self.base.stall_for_last_reply(index);
         }
     }
 
     fn run_handler(&mut self, index: ClientIndex, resolved: Resolved, request: RawRequest) {
         if matches!(resolved.handler, Handler::Multi | Handler::Discard | Handler::Unwatch) {
-            self.stats.count_local(resolved.index);
+            self.base.stats.count_local(resolved.index);
         }
         match resolved.handler {
             Handler::Data => self.route_data(index, resolved, request),
@@ -224,13 +248,13 @@ impl WorkerCore {
             Handler::Local(_)
                 if resolved.spec.name == "debug"
                     && debug_object(&request).is_some()
-                    && may_debug(self, index) =>
+                    && may_debug(&self.base, index) =>
             {
                 self.ask_about_key(index, resolved, request);
             }
             Handler::Local(run) => {
                 if resolved.spec.name.contains('|') {
-                    self.stats.count_subcommand(resolved.spec.name);
+                    self.base.stats.count_subcommand(resolved.spec.name);
                 }
                 self.run_local(index, resolved.index, &request, run);
             }
@@ -239,90 +263,13 @@ impl WorkerCore {
             Handler::Script => self.handle_script(index, resolved, request),
             Handler::ScriptCache => self.handle_script_cache(index, resolved, request),
             Handler::Push(command) => self.handle_push_command(index, resolved, command, request),
-            Handler::Multi => self.handle_multi(index),
+            Handler::Multi => transaction::handle_multi(&mut self.base, index),
             Handler::Exec => self.handle_exec(index, resolved, request),
-            Handler::Discard => self.handle_discard(index),
-            Handler::Watch => self.handle_watch(index, resolved, request),
-            Handler::Unwatch => self.handle_unwatch(index),
+            Handler::Discard => transaction::handle_discard(&mut self.base, index),
+            Handler::Watch => watch::handle_watch(&mut self.base, index, resolved, request),
+            Handler::Unwatch => watch::handle_unwatch(&mut self.base, index),
             Handler::Unsupported => {
-                self.reject(index, resolved.index, &respond::not_supported(resolved.spec));
-            }
-        }
-    }
-
-    /// Finds the command in the table and checks the number of arguments.
-    fn resolve(request: &RawRequest) -> Result<Resolved, (u16, String)> {
-        let name = request.arg(0);
-        let subcommand = (request.len() > 1).then(|| request.arg(1));
-        let spec = match command::resolve(name, subcommand) {
-            Ok(spec) => spec,
-            Err(UnknownCommand::Command) => {
-                let text = command::unknown_command_error(name, request.iter().skip(1));
-                return Err((stats::NO_COMMAND, text));
-            }
-            Err(UnknownCommand::Subcommand(parent, sub)) => {
-                return Err((parent.index, command::unknown_subcommand_error(parent, sub)));
-            }
-        };
-        if !spec.arity_fits(request.len()) {
-            return Err((spec.index, command::arity_error(spec)));
-        }
-        Ok(Resolved { spec, index: spec.index, handler: handler_of(spec) })
-    }
-
-    /// Somebody makes a browser or another HTTP client talk to this port (`securityWarningCommand`
-    /// in `server.c`): no answer that it could make use of.
-    fn cut_off(&mut self, index: ClientIndex) {
-        self.stats.protocol_errors += 1;
-        let Some(client) = self.clients.get_mut(index) else { return };
-        // Strangers must not fill the log.
-        if self.stats.protocol_errors.is_power_of_two() {
-            tracing::warn!(client.addr = %client.addr, "HTTP on a Redis port: connection closed");
-        }
-        client.output.clear();
-        client.closing = true;
-        self.clients.mark(index);
-    }
-
-    /// Answers with an error made here; inside MULTI this spoils the transaction, and EXEC ends it.
-    pub(crate) fn reject(&mut self, index: ClientIndex, command: u16, text: &str) {
-        self.stats.commands += 1;
-        self.stats.count_rejected(command, text);
-        // All that waited for a primary is refused at its deadline, not later.
-        if text != respond::SHARD_DOWN {
-            self.book_refusal(index);
-        }
-        let Some(client) = self.clients.get_mut(index) else { return };
-        if let Some(transaction) = &mut client.transaction {
-            transaction.aborted = true;
-        }
-        // Not if there is no primary: then client libraries are to know that they may try again.
-        let is_exec = || command::lookup(b"exec").is_some_and(|exec| exec.index == command);
-        let aborted = (text != respond::SHARD_DOWN && is_exec()).then(|| {
-            client.transaction = None;
-            client.forget_watches();
-            let reason = text.strip_prefix("ERR ").unwrap_or(text);
-            format!("EXECABORT Transaction discarded because of: {reason}")
-        });
-        client.reply_now(|out| encode::error(out, aborted.as_deref().unwrap_or(text)));
-        self.clients.mark(index);
-    }
-
-    /// Answers with an error made here; a transaction goes on.
-    pub(crate) fn reply_error(&mut self, index: ClientIndex, text: &str) {
-        self.stats.count_rejected(stats::NO_COMMAND, text);
-        self.book_refusal(index);
-        self.reply_with(index, |out| encode::error(out, text));
-    }
-
-    pub(crate) fn reply_with(&mut self, index: ClientIndex, write: impl FnOnce(&mut BytesMut)) {
-        self.stats.commands += 1;
-        if let Some(client) = self.clients.get_mut(index) {
-            let is_dropped = client.reply_mode != ReplyMode::On;
-            client.reply_now(write);
-            self.clients.mark(index);
-            if is_dropped {
-                self.book_local_work(index, STEPS_PER_DROPPED_REPLY);
+                self.base.reject(index, resolved.index, &respond::not_supported(resolved.spec));
             }
         }
     }
@@ -334,51 +281,104 @@ impl WorkerCore {
         request: &RawRequest,
         run: LocalCommand,
     ) {
-        self.stats.commands += 1;
-        self.stats.count_local(command);
-        if self.config.worker_count > 1 && self.asked_for_target(index, request) {
-            return self.clients.mark(index);
+        self.base.stats.commands += 1;
+        self.base.stats.count_local(command);
+        if self.base.config.worker_count > 1
+            && self.workers_asks.asked_for_target(&mut self.base, index, request)
+        {
+            return self.base.clients.mark(index);
         }
-        if let Some(how) = self.concerns_others(request)
-            && let Some(client) = self.clients.get_mut(index)
+        if let Some(how) = other_workers::concerns_others(&self.base, request)
+            && let Some(client) = self.base.clients.get_mut(index)
         {
             let reply = client.expect_reply();
             if let Err(refusal) = self.ask_workers(index, Some(reply), request, run, how) {
-                self.clients.answer(index, reply, &refusal);
+                self.base.clients.answer(index, reply, &refusal);
             }
-            self.charge_local_work(index);
+            self.base.allowance.charge_local_work(&mut self.base.clients, index);
             // Nobody weighs the others' answers, and they go on when the client has left.
-            self.stall_for_last_reply(index);
-            return self.clients.mark(index);
+            self.base.stall_for_last_reply(index);
+            return self.base.clients.mark(index);
         }
-        let before = self.subscription_changes();
-        let is_stranger = self.clients.get(index).is_some_and(|client| !client.authenticated);
-        if self.clients.get(index).is_some_and(|client| client.reply_mode != ReplyMode::On) {
-            self.local_work += STEPS_PER_DROPPED_REPLY;
+        let before = self.pubsub.changes();
+        let is_stranger = self.base.clients.get(index).is_some_and(|client| !client.authenticated);
+        if self.base.clients.get(index).is_some_and(|client| client.reply_mode != ReplyMode::On) {
+            self.base.allowance.add_local_work(STEPS_PER_DROPPED_REPLY);
         }
         let mut reply = BytesMut::new();
         run(self, index, request, &mut reply);
-        self.local_work += STEPS_PER_REPLY_BYTE * reply.len().saturating_sub(request.raw.len());
-        self.charge_local_work(index);
+        self.base
+            .allowance
+            .add_local_work(STEPS_PER_REPLY_BYTE * reply.len().saturating_sub(request.raw.len()));
+        self.base.allowance.charge_local_work(&mut self.base.clients, index);
         let is_error = reply.first() == Some(&b'-');
         if is_error || is_stranger {
-            self.book_refusal(index);
+            self.base.allowance.book_refusal(&mut self.base.clients, index);
         }
         if is_error {
             let text = String::from_utf8_lossy(&reply[1..]).into_owned();
-            self.stats.count_rejected(stats::NO_COMMAND, &text);
+            self.base.stats.count_rejected(stats::NO_COMMAND, &text);
         }
-        if let Some(client) = self.clients.get_mut(index)
+        if let Some(client) = self.base.clients.get_mut(index)
             && !reply.is_empty()
         {
             if self.pubsub.changes() != before {
                 let number = client.expect_reply();
-                return self.answer_after(before, index, number, reply);
+                return self.pubsub.answer_after(&mut self.base, before, index, number, reply);
             }
             client.reply_now(|out| out.extend_from_slice(&reply));
         }
-        self.clients.mark(index);
+        self.base.clients.mark(index);
     }
+
+    /// Runs the command here and asks the other workers. An error is its whole answer.
+    fn ask_workers(
+        &mut self,
+        index: ClientIndex,
+        reply: Option<u32>,
+        request: &RawRequest,
+        run: LocalCommand,
+        how: Merge,
+    ) -> Result<(), Bytes> {
+        self.workers_asks.admit(&self.base, how)?;
+        let mut own = BytesMut::new();
+        run(self, index, request, &mut own);
+        self.workers_asks.ask_others(&mut self.base, index, reply, request, how, own.freeze())
+    }
+}
+
+/// Finds the command in the table and checks the number of arguments.
+fn resolve(request: &RawRequest) -> Result<Resolved, (u16, String)> {
+    let name = request.arg(0);
+    let subcommand = (request.len() > 1).then(|| request.arg(1));
+    let spec = match command::resolve(name, subcommand) {
+        Ok(spec) => spec,
+        Err(UnknownCommand::Command) => {
+            let text = command::unknown_command_error(name, request.iter().skip(1));
+            return Err((stats::NO_COMMAND, text));
+        }
+        Err(UnknownCommand::Subcommand(parent, sub)) => {
+            return Err((parent.index, command::unknown_subcommand_error(parent, sub)));
+        }
+    };
+    if !spec.arity_fits(request.len()) {
+        return Err((spec.index, command::arity_error(spec)));
+    }
+    Ok(Resolved { spec, index: spec.index, handler: handler_of(spec) })
+}
+
+/// Somebody makes a browser or another HTTP client talk to this port (`securityWarningCommand`
+/// in `server.c`): no answer that it could make use of.
+fn cut_off(base: &mut Base, index: ClientIndex) {
+    base.stats.protocol_errors += 1;
+    let Some(client) = base.clients.get_mut(index) else { return };
+    // Strangers must not fill the log.
+    if base.stats.protocol_errors.is_power_of_two() {
+        tracing::warn!(client.addr = %client.addr, "HTTP on a Redis port: connection closed");
+    }
+    client.output.clear();
+    client.closing = true;
+    base.clients.mark(index);
 }
 
 /// Whether its arguments are names, options or rules that the worker makes text of. That takes ten times their bytes.

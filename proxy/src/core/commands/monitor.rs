@@ -1,8 +1,10 @@
 //! MONITOR: clients that are told every command, of all workers of the process.
 
+use super::PubSub;
+use crate::core::Action;
+use crate::core::base::Base;
 use crate::core::index::ClientIndex;
-use crate::core::{Action, WorkerCore};
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{BufMut, BytesMut};
 use holdfast_proto::command::{CommandSpec, flag};
 use holdfast_proto::frame::push::Topic;
 use holdfast_proto::resp::{RawRequest, parse_array};
@@ -21,46 +23,51 @@ pub(crate) struct Monitors {
 }
 
 impl Monitors {
-    fn any(&self) -> bool {
-        self.elsewhere || !self.clients.is_empty()
-    }
-}
-
-impl WorkerCore {
     /// MONITOR.
-    pub(crate) fn begin_monitor(&mut self, index: ClientIndex) {
-        let Some(client) = self.clients.get_mut(index) else { return };
+    pub(super) fn begin_monitor(
+        &mut self,
+        base: &mut Base,
+        pubsub: &mut PubSub,
+        index: ClientIndex,
+    ) {
+        let Some(client) = base.clients.get_mut(index) else { return };
         if !std::mem::replace(&mut client.monitor, true) {
-            self.monitors.clients.push((index, client.generation));
-            self.actions.push(Action::Monitoring { on: true });
-            self.pubsub.set_flag(Topic::Monitor, true);
+            self.clients.push((index, client.generation));
+            base.actions.push(Action::Monitoring { on: true });
+            pubsub.set_flag(Topic::Monitor, true);
         }
     }
 
     /// A client left or was reset.
-    pub(crate) fn end_monitor(&mut self, index: ClientIndex, generation: u32) {
-        let before = self.monitors.clients.len();
-        self.monitors.clients.retain(|known| *known != (index, generation));
-        if before > 0 && self.monitors.clients.is_empty() {
-            self.actions.push(Action::Monitoring { on: false });
-            self.pubsub.set_flag(Topic::Monitor, self.monitors.any());
+    pub(crate) fn end_monitor(
+        &mut self,
+        base: &mut Base,
+        pubsub: &mut PubSub,
+        index: ClientIndex,
+        generation: u32,
+    ) {
+        let before = self.clients.len();
+        self.clients.retain(|known| *known != (index, generation));
+        if before > 0 && self.clients.is_empty() {
+            base.actions.push(Action::Monitoring { on: false });
+            pubsub.set_flag(Topic::Monitor, self.is_watched());
         }
     }
 
-    /// Do clients of other workers want to be told?
-    pub fn set_monitors_elsewhere(&mut self, on: bool) {
-        self.monitors.elsewhere = on;
-        self.pubsub.set_flag(Topic::Monitor, self.monitors.any());
-        self.settle();
+    /// Clients of other workers have begun or ceased to watch.
+    pub(crate) fn set_elsewhere(&mut self, pubsub: &mut PubSub, on: bool) {
+        self.elsewhere = on;
+        pubsub.set_flag(Topic::Monitor, self.is_watched());
     }
 
-    pub(crate) fn is_watched(&self) -> bool {
-        self.monitors.any()
+    pub(super) fn is_watched(&self) -> bool {
+        self.elsewhere || !self.clients.is_empty()
     }
 
     /// Tells the watchers of a command that a client has run or is about to.
-    pub(crate) fn feed_monitors(
+    pub(super) fn feed_monitors(
         &mut self,
+        base: &mut Base,
         index: ClientIndex,
         spec: &CommandSpec,
         request: &RawRequest,
@@ -70,30 +77,31 @@ impl WorkerCore {
         if skipped || spec.flags.has(flag::ADMIN) {
             return;
         }
-        let Some(client) = self.clients.get(index) else { return };
+        let Some(client) = base.clients.get(index) else { return };
         let (db, addr) = (client.db, client.addr);
         let args = request.iter().enumerate().map(|(at, arg)| match is_secret(spec, request, at) {
             true => &b"(redacted)"[..],
             false => arg,
         });
-        self.show(db, format_args!("{addr}"), args);
+        self.show(base, db, format_args!("{addr}"), args);
     }
 
     /// A script has run a command.
-    pub(crate) fn handle_called(&mut self, db: u16, command: &[u8]) {
+    pub(crate) fn handle_called(&mut self, base: &mut Base, db: u16, command: &[u8]) {
         let mut args: SmallVec<&[u8], 8> = SmallVec::new();
         if parse_array(command, &mut args).is_ok() {
-            self.show(db, format_args!("lua"), args.into_iter());
+            self.show(base, db, format_args!("lua"), args.into_iter());
         }
     }
 
     fn show<'a>(
         &mut self,
+        base: &mut Base,
         db: u16,
         who: std::fmt::Arguments<'_>,
         args: impl Iterator<Item = &'a [u8]>,
     ) {
-        let (seconds, micros) = (self.unix_us / 1_000_000, self.unix_us % 1_000_000);
+        let (seconds, micros) = (base.unix_us / 1_000_000, base.unix_us % 1_000_000);
         let mut line = BytesMut::new();
         line.put_slice(format!("+{seconds}.{micros:06} [{db} {who}]").as_bytes());
         let mut left = SHOWN_BYTES_MAX;
@@ -108,26 +116,20 @@ impl WorkerCore {
         }
         line.put_slice(b"\r\n");
         let line = line.freeze();
-        if self.monitors.elsewhere {
-            self.actions.push(Action::Monitored { line: line.clone() });
+        if self.elsewhere {
+            base.actions.push(Action::Monitored { line: line.clone() });
         }
-        self.tell_monitors(&line);
+        self.tell_monitors(base, &line);
     }
 
-    /// A line of another worker.
-    pub fn monitored(&mut self, line: &Bytes) {
-        self.tell_monitors(line);
-    }
-
-    fn tell_monitors(&mut self, line: &[u8]) {
-        for at in 0..self.monitors.clients.len() {
-            let (index, generation) = self.monitors.clients[at];
+    pub(crate) fn tell_monitors(&self, base: &mut Base, line: &[u8]) {
+        for &(index, generation) in &self.clients {
             if let Some(client) =
-                self.clients.of_generation(index, generation).filter(|client| !client.cut)
+                base.clients.of_generation(index, generation).filter(|client| !client.cut)
             {
                 client.output.extend_from_slice(line);
                 let unread = client.output.len();
-                self.clients.pushed(index, unread);
+                base.clients.pushed(index, unread);
             }
         }
     }

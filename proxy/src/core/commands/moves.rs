@@ -7,10 +7,10 @@ use super::exec_body::decode_exec;
 use super::local::{Handler, handler_of};
 use super::pubsub::PushCommand;
 use super::routing::Route;
-use super::scatter::{ReplyPlace, Spread};
+use super::scatter::{self, ReplyPlace, Spread};
 use super::script::spread_of_cache;
-use super::{Locator, Resolved};
-use crate::core::clients::Stall;
+use super::{Locator, Resolved, cross_shard, snapshot_read};
+use crate::core::base::Base;
 use crate::core::index::{ClientIndex, ShardIndex};
 use crate::core::upstream::{Kind, Owner, Request, is_single_key, may_block};
 use crate::core::{WorkerCore, respond};
@@ -120,82 +120,6 @@ impl Locator<'_> {
 }
 
 impl WorkerCore {
-    /// Before a client's next command. `Some`: it has to wait for this reply, since what keeps a client's requests
-    /// in order goes by shards.
-    #[inline]
-    pub(super) fn follow_map(&mut self, index: ClientIndex) -> Option<u32> {
-        let map = self.upstream.map();
-        let client =
-            self.clients.get_mut(index).filter(|client| client.map_epoch != map.epoch as u32)?;
-        if let Some(reply) = client.last_outstanding() {
-            return Some(reply);
-        }
-        client.map_epoch = map.epoch as u32;
-        client.written_shards.widen();
-        let moved = client.watches.take_if(|watches| {
-            watches.slots.iter().any(|(slot, shard)| map.shard_of(*slot) != Some(*shard))
-        });
-        if moved.is_some() {
-            client.lose_watches(super::Unguarded::Lost);
-        }
-
-        None
-    }
-
-    /// The co-location rules have changed: for what clients have begun that is as if slots had moved.
-    pub(in crate::core) fn follow_rules(&mut self, former: &Placement) {
-        let rules = &self.settings.colocation_rules;
-        self.upstream.follow_rules(|map, request| Locator { rules, map }.holds(request));
-        let all: Vec<ClientIndex> = self.clients.iter().map(|(index, _)| index).collect();
-        for index in all {
-            let Some(client) = self.clients.get_mut(index) else { continue };
-            if client
-                .watches
-                .as_ref()
-                .is_some_and(|it| it.slots.keys().any(|slot| former.may_move(rules, *slot)))
-            {
-                client.lose_watches(super::Unguarded::Lost);
-            }
-            client.forget_slots_of_reads();
-        }
-    }
-
-    /// Whether the key of a command may leave its lane's slot by a change of rules that is under way.
-    pub(super) fn may_change_slot(
-        &self,
-        index: ClientIndex,
-        resolved: &Resolved,
-        request: &RawRequest,
-    ) -> bool {
-        let Some(wanted) = self.wanted_rules.as_ref().filter(|_| resolved.spec.first_key == 1)
-        else {
-            return false;
-        };
-        let subjects = self.settings.colocation_rules.differences(wanted);
-        request.len() > 1 && subjects.iter().any(|it| it.has(self.db_of(index), request.arg(1)))
-    }
-
-    /// Such a read or message is held up when the slot of that write moves, and those sent after the write's reply
-    /// are not.
-    pub(super) fn reads_behind_write(&self, index: ClientIndex, resolved: &Resolved) -> bool {
-        let reads = match resolved.handler {
-            Handler::Data => !resolved.spec.is_logged(),
-            Handler::Push(PushCommand::Publish { .. }) => true,
-            _ => false,
-        };
-        let mut writes = self.clients.get(index).into_iter().flat_map(|client| &client.last_writes);
-        reads && writes.any(|write| self.upstream.is_open(write.request))
-    }
-
-    pub(super) fn stall_for_last_reply(&mut self, index: ClientIndex) {
-        if let Some(client) =
-            self.clients.get_mut(index).filter(|client| client.stall == Stall::None)
-            && let Some(reply) = client.last_outstanding()
-        {
-            client.stall = Stall::Reply(reply);
-        }
-    }
-
     fn deliver_outdated(&mut self, request: &Request) {
         self.deliver(request, AnswerStatus::Reply, &respond::error_bytes(respond::OUTDATED));
     }
@@ -203,9 +127,9 @@ impl WorkerCore {
     /// Whether a request that was answered with this error is tried in another way.
     pub(crate) fn is_routed_again(&mut self, request: &Request, error: &[u8]) -> bool {
         if respond::has_strayed(error) && request.flags & flags::OWN_SLOTS != 0 {
-            self.note_stray(&parts_of(request).1);
+            self.habits.note_stray(&parts_of(request).1);
             if !self.route_again_across(request) {
-                let text = if self.topology.has_transactions() {
+                let text = if self.base.topology.has_transactions() {
                     respond::STRAYED_IN_PIPELINE
                 } else {
                     respond::NO_TRANSACTIONS
@@ -224,17 +148,27 @@ impl WorkerCore {
 
     /// As a transaction over shards; false if it is too late for that.
     fn route_again_across(&mut self, request: &Request) -> bool {
-        let Some(asker) = self.take_over(request) else { return false };
+        let Some(asker) = cross_shard::take_over(&mut self.base, request) else { return false };
         let (watches, commands) = parts_of(request);
         if request.kind == Kind::Write(RecordOp::Exec) {
-            let Some(mut work) = self.work_of(asker.client, commands, false) else { return false };
+            let Some(mut work) =
+                self.cross_shard.work_of(&self.base, asker.client, commands, false)
+            else {
+                return false;
+            };
             (work.db, work.flags) = (request.db, request.flags & (flags::RESP3 | flags::NO_TOUCH));
             let watches = watches.into_iter().map(|watch| (request.shard, watch));
-            self.begin_exec(asker, request.command, work.watching(watches));
+            self.cross_shard.begin_exec(
+                &mut self.base,
+                asker,
+                request.command,
+                work.watching(watches),
+            );
+            self.deliver_ended();
             return true;
         }
         let Some((resolved, raw)) = command_of(&request.body) else { return false };
-        self.begin_command(asker, resolved, raw, request.body.clone());
+        self.cross_shard.begin_command(&mut self.base, asker, resolved, raw, request.body.clone());
         true
     }
 
@@ -257,16 +191,20 @@ impl WorkerCore {
         }
         let command = command_of(&request.body).filter(|_| !is_exec);
         if let (Some((resolved, raw)), Owner::Client(asker)) = (&command, request.owner)
-            && self.reads_snapshot(*resolved, raw)
+            && snapshot_read::reads_snapshot(*resolved, raw)
         {
-            if self.reroute_as_snapshot(asker, *resolved, raw.clone()).is_none() {
+            if self
+                .snapshot_reads
+                .reroute_as_snapshot(&mut self.base, asker, *resolved, raw.clone())
+                .is_none()
+            {
                 self.deliver_outdated(request);
             }
             return;
         }
         let split =
             command.and_then(|(resolved, raw)| Some((resolved, spread_of(resolved.spec)?, raw)));
-        if split.as_ref().is_none_or(|(resolved, ..)| self.writes_across(*resolved))
+        if split.as_ref().is_none_or(|(resolved, ..)| scatter::writes_across(&self.base, *resolved))
             && self.route_again_across(request)
         {
             return;
@@ -282,9 +220,16 @@ impl WorkerCore {
                     _ => None,
                 };
                 let again = place.zip(request.owner.asker());
-                match again
-                    .map(|(place, asker)| self.scatter_again(asker, place, resolved, spread, &raw))
-                {
+                match again.map(|(place, asker)| {
+                    self.scatters.scatter_again(
+                        &mut self.base,
+                        asker,
+                        place,
+                        resolved,
+                        spread,
+                        &raw,
+                    )
+                }) {
                     Some(Ok(_)) => return,
                     Some(Err(text)) => encode::error(&mut reply, text),
                     None => encode::error(&mut reply, respond::OUTDATED),
@@ -294,6 +239,72 @@ impl WorkerCore {
         }
         self.deliver(request, AnswerStatus::Reply, &reply);
     }
+}
+
+/// Before a client's next command. `Some`: it has to wait for this reply, since what keeps a client's requests
+/// in order goes by shards.
+#[inline]
+pub(super) fn follow_map(base: &mut Base, index: ClientIndex) -> Option<u32> {
+    let map = base.upstream.map();
+    let client =
+        base.clients.get_mut(index).filter(|client| client.map_epoch != map.epoch as u32)?;
+    if let Some(reply) = client.last_outstanding() {
+        return Some(reply);
+    }
+    client.map_epoch = map.epoch as u32;
+    client.written_shards.widen();
+    let moved = client.watches.take_if(|watches| {
+        watches.slots.iter().any(|(slot, shard)| map.shard_of(*slot) != Some(*shard))
+    });
+    if moved.is_some() {
+        client.lose_watches(super::Unguarded::Lost);
+    }
+
+    None
+}
+
+/// The co-location rules have changed: for what clients have begun that is as if slots had moved.
+pub(crate) fn follow_rules(base: &mut Base, former: &Placement) {
+    let rules = &base.settings.colocation_rules;
+    base.upstream.follow_rules(|map, request| Locator { rules, map }.holds(request));
+    let all: Vec<ClientIndex> = base.clients.iter().map(|(index, _)| index).collect();
+    for index in all {
+        let Some(client) = base.clients.get_mut(index) else { continue };
+        if client
+            .watches
+            .as_ref()
+            .is_some_and(|it| it.slots.keys().any(|slot| former.may_move(rules, *slot)))
+        {
+            client.lose_watches(super::Unguarded::Lost);
+        }
+        client.forget_slots_of_reads();
+    }
+}
+
+/// Whether the key of a command may leave its lane's slot by a change of rules that is under way.
+pub(super) fn may_change_slot(
+    base: &Base,
+    index: ClientIndex,
+    resolved: &Resolved,
+    request: &RawRequest,
+) -> bool {
+    let Some(wanted) = base.wanted_rules.as_ref().filter(|_| resolved.spec.first_key == 1) else {
+        return false;
+    };
+    let subjects = base.settings.colocation_rules.differences(wanted);
+    request.len() > 1 && subjects.iter().any(|it| it.has(base.db_of(index), request.arg(1)))
+}
+
+/// Such a read or message is held up when the slot of that write moves, and those sent after the write's reply
+/// are not.
+pub(super) fn reads_behind_write(base: &Base, index: ClientIndex, resolved: &Resolved) -> bool {
+    let reads = match resolved.handler {
+        Handler::Data => !resolved.spec.is_logged(),
+        Handler::Push(PushCommand::Publish { .. }) => true,
+        _ => false,
+    };
+    let mut writes = base.clients.get(index).into_iter().flat_map(|client| &client.last_writes);
+    reads && writes.any(|write| base.upstream.is_open(write.request))
 }
 
 /// The watches and commands of a client's request.

@@ -1,13 +1,16 @@
 //! Commands about clients, when the process has several workers: each worker knows its own clients
 //! only, so the command is carried out by all of them and the answers become one.
 
-use super::local::{LocalCommand, is_word};
+use super::local::is_word;
+use super::tracking;
+use crate::core::base::Base;
+use crate::core::clients::Stall;
 use crate::core::index::ClientIndex;
-use crate::core::{Action, ClientKey, Now, Stats, WorkerCore, respond};
+use crate::core::{Action, ClientKey, Redirected, respond};
 use bytes::{Bytes, BytesMut};
-
 use holdfast_proto::resp::reply::{self, Value};
 use holdfast_proto::resp::{Args, RawRequest, encode};
+use slab::Slab;
 use std::collections::VecDeque;
 
 /// Commands under way times clients. Beyond that those that only read are refused: the other workers, which have about as many
@@ -17,17 +20,23 @@ const ASKED_CLIENTS_MAX: usize = 256 * 1024;
 /// Stands among the answers for a proxy that may live, and has given none in time.
 pub(crate) const SILENCE: Bytes = Bytes::new();
 
+/// The commands that wait for other workers, by the `ask` of their [`Action`].
+#[derive(Default)]
+pub(crate) struct WorkersAsks {
+    slab: Slab<WorkersAsk>,
+}
+
 /// A command that waits for the other workers.
 pub(crate) struct WorkersAsk {
-    pub(super) client: ClientIndex,
-    pub(super) generation: u32,
+    pub(crate) client: ClientIndex,
+    pub(crate) generation: u32,
     /// `None`: it is a part of EXEC.
-    pub(super) reply: Option<u32>,
-    pub(super) resp3: bool,
-    pub(super) how: Merge,
-    pub(super) own: Bytes,
+    pub(crate) reply: Option<u32>,
+    resp3: bool,
+    pub(crate) how: Merge,
+    pub(crate) own: Bytes,
     /// The further orders of its transaction, once its client has left.
-    pub(super) then: VecDeque<Bytes>,
+    pub(crate) then: VecDeque<Bytes>,
 }
 
 /// How the workers' answers become one.
@@ -80,102 +89,99 @@ fn merge_of(request: &RawRequest) -> Option<Merge> {
     }
 }
 
-impl WorkerCore {
-    /// How the answers become one, if there are other workers and the command concerns them.
-    pub(super) fn concerns_others(&self, request: &RawRequest) -> Option<Merge> {
-        let has_others = self.config.worker_count > 1 || self.topology.proxies.len() > 1;
-        has_others.then(|| merge_of(request)).flatten()
-    }
-
-    /// Runs the command here and asks the other workers. An error is its whole answer.
-    pub(super) fn ask_workers(
-        &mut self,
-        index: ClientIndex,
-        reply: Option<u32>,
-        request: &RawRequest,
-        run: LocalCommand,
-        how: Merge,
-    ) -> Result<(), Bytes> {
-        if how.only_reads() && self.workers_asks.len() * self.clients.len() >= ASKED_CLIENTS_MAX {
+impl WorkersAsks {
+    /// The error is the whole answer to a command that is refused.
+    pub(super) fn admit(&self, base: &Base, how: Merge) -> Result<(), Bytes> {
+        if how.only_reads() && self.slab.len() * base.clients.len() >= ASKED_CLIENTS_MAX {
             return Err(respond::error_bytes(
                 "TRYAGAIN Too many commands about all clients are under way",
             ));
         }
-        let mut own = BytesMut::new();
-        run(self, index, request, &mut own);
-        let own = own.freeze();
+        Ok(())
+    }
+
+    /// Passes on a command that this worker has answered with `own`. An error is its whole answer.
+    pub(super) fn ask_others(
+        &mut self,
+        base: &mut Base,
+        index: ClientIndex,
+        reply: Option<u32>,
+        request: &RawRequest,
+        how: Merge,
+        own: Bytes,
+    ) -> Result<(), Bytes> {
         let is_valid = own.first() != Some(&b'-') || how == Merge::Sum;
-        let Some(client) = self.clients.get(index).filter(|_| is_valid) else { return Err(own) };
+        let Some(client) = base.clients.get(index).filter(|_| is_valid) else { return Err(own) };
         let (generation, resp3) = (client.generation, client.resp3);
         let ask =
             WorkersAsk { client: index, generation, reply, resp3, how, own, then: VecDeque::new() };
         let resp3 = ask.resp3 && how == Merge::Concat;
-        let ask = self.workers_asks.insert(ask);
+        let ask = self.slab.insert(ask);
         let request = if resp3 { in_resp3(request) } else { request.raw.clone() };
-        self.actions.push(Action::AskWorkers { ask, request });
+        base.actions.push(Action::AskWorkers { ask, request });
         Ok(())
     }
 
-    /// Another worker's client sent a command that [`Action::AskWorkers`] passed on.
-    pub fn answer_worker(&mut self, raw: &Bytes, now: Now) -> Bytes {
-        self.set_now(now);
-        let reply = self.run_for_nobody(raw);
-        self.settle();
-        reply
+    /// What is to follow the client's command, if one is under way.
+    pub(crate) fn further_orders(&mut self, key: ClientKey) -> Option<&mut VecDeque<Bytes>> {
+        let mut asks = self.slab.iter_mut().map(|(_, ask)| ask);
+        let ask = asks.find(|ask| (ask.client, ask.generation) == (key.index, key.generation))?;
+        Some(&mut ask.then)
     }
 
-    /// Has all workers carry out these orders of a client that has left, behind the one that is under way.
-    pub(super) fn order_for_departed(&mut self, key: ClientKey, mut then: VecDeque<Bytes>) {
-        let ClientKey { index: client, generation } = key;
-        let mut asks = self.workers_asks.iter_mut().map(|(_, ask)| ask);
-        if let Some(ask) = asks.find(|ask| (ask.client, ask.generation) == (client, generation)) {
-            ask.then = then;
-        } else if let Some(request) = then.pop_front() {
-            let (how, own) = (Merge::Own, self.run_for_nobody(&request));
-            let ask = WorkersAsk { client, generation, reply: None, resp3: false, how, own, then };
-            self.actions.push(Action::AskWorkers { ask: self.workers_asks.insert(ask), request });
-        }
+    /// Passes on a command of a client that has left; `then` follows it.
+    pub(crate) fn ask_for_departed(
+        &mut self,
+        base: &mut Base,
+        key: ClientKey,
+        request: Bytes,
+        own: Bytes,
+        then: VecDeque<Bytes>,
+    ) {
+        let (ClientKey { index: client, generation }, how) = (key, Merge::Own);
+        let ask = WorkersAsk { client, generation, reply: None, resp3: false, how, own, then };
+        base.actions.push(Action::AskWorkers { ask: self.slab.insert(ask), request });
     }
 
-    fn run_for_nobody(&mut self, raw: &Bytes) -> Bytes {
-        let mut reply = BytesMut::new();
-        if let Ok(args) = Args::parse(raw) {
-            let request = RawRequest { raw: raw.clone(), args };
-            if let Some(run) = super::local::run_of(request.arg(0)) {
-                run(self, ClientIndex::NOBODY, &request, &mut reply);
-                self.local_work = 0;
-            }
-        }
-        reply.freeze()
+    /// Removes a command that the others have answered.
+    pub(crate) fn take(&mut self, ask: usize) -> Option<WorkersAsk> {
+        self.slab.try_remove(ask)
     }
 
-    /// The answers of the other workers.
-    pub fn workers_answered(&mut self, ask: usize, answers: &[Bytes], now: Now) {
-        self.set_now(now);
-        let Some(ask) = self.workers_asks.try_remove(ask) else { return };
-        if self.clients.of_generation(ask.client, ask.generation).is_some() {
-            let reply = merged(&ask, answers);
-            match ask.reply {
-                None => self.exec_goes_on(ask.client, &reply),
-                // CLIENT PAUSE: the nodes know it, too.
-                Some(number) if ask.how == Merge::Own => {
-                    self.answer_when_registered(ask.client, number, BytesMut::from(&reply[..]))
-                }
-                Some(number) => self.clients.answer(ask.client, number, &reply),
-            }
-        } else if !ask.then.is_empty() {
-            self.order_for_departed(
-                ClientKey { index: ask.client, generation: ask.generation },
-                ask.then,
-            );
-        }
-        self.settle();
+    /// CLIENT TRACKING that names a client of another worker: asks that worker; the client waits.
+    /// `false`: it is another command.
+    pub(super) fn asked_for_target(
+        &mut self,
+        base: &mut Base,
+        index: ClientIndex,
+        request: &RawRequest,
+    ) -> bool {
+        let Some(target) = tracking::redirect_elsewhere(base, request) else { return false };
+        let Some(client) = base.clients.get_mut(index) else { return false };
+        let reply = client.expect_reply();
+        // What it reads next is tracked.
+        client.stall = Stall::Reply(reply);
+        let (generation, resp3, source) = (client.generation, client.resp3, client.id);
+        let own = request.raw.clone();
+        let ask = WorkersAsk {
+            client: index,
+            generation,
+            reply: Some(reply),
+            resp3,
+            how: Merge::Own,
+            own,
+            then: Default::default(),
+        };
+        let ask = self.slab.insert(ask);
+        base.actions.push(Action::Redirect(Redirected::Ask { ask, source, target }));
+        true
     }
+}
 
-    /// What the other workers counted, for INFO.
-    pub fn set_others_stats(&mut self, stats: Stats) {
-        self.others_stats = stats;
-    }
+/// How the answers become one, if there are other workers and the command concerns them.
+pub(super) fn concerns_others(base: &Base, request: &RawRequest) -> Option<Merge> {
+    let has_others = base.config.worker_count > 1 || base.topology.proxies.len() > 1;
+    has_others.then(|| merge_of(request)).flatten()
 }
 
 /// For a list of maps: the other workers do not know the client, so its protocol travels along as
@@ -190,7 +196,8 @@ fn in_resp3(request: &RawRequest) -> Bytes {
 /// See [`in_resp3`].
 pub(crate) const RESP3: &[u8] = b"RESP3";
 
-fn merged(ask: &WorkersAsk, answers: &[Bytes]) -> Bytes {
+/// The one reply that is made of all workers' answers.
+pub(crate) fn merged(ask: &WorkersAsk, answers: &[Bytes]) -> Bytes {
     let given = || std::iter::once(&ask.own).chain(answers).filter(|raw| **raw != SILENCE);
     let all = || given().filter_map(|raw| reply::parse(raw).ok());
     let mut out = BytesMut::new();
@@ -227,4 +234,11 @@ fn merged(ask: &WorkersAsk, answers: &[Bytes]) -> Bytes {
         }
     }
     out.freeze()
+}
+
+#[cfg(test)]
+impl WorkersAsks {
+    pub(crate) fn len(&self) -> usize {
+        self.slab.len()
+    }
 }

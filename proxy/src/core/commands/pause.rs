@@ -5,7 +5,8 @@
 
 use super::inquiry::Goal;
 use super::routing::declares_no_writes;
-use crate::core::WorkerCore;
+use super::{Inquiries, Scripts};
+use crate::core::base::Base;
 use crate::core::clients::Stall;
 use crate::core::index::{ClientIndex, ShardIndex};
 use crate::core::upstream::{Kind, READ_COMMAND, Router};
@@ -29,49 +30,55 @@ impl ReadOnlyFunctions {
     pub(crate) fn forget(&mut self) {
         self.names = None;
     }
-}
 
-impl WorkerCore {
     /// Why the request has to wait, if it has.
     pub(super) fn stall_for_pause(
         &mut self,
+        base: &mut Base,
+        inquiries: &mut Inquiries,
+        scripts: &Scripts,
         index: ClientIndex,
         spec: &CommandSpec,
         request: &RawRequest,
     ) -> Option<Stall> {
         let (_, writes_only) =
-            self.clients.pause.filter(|(until_us, _)| self.now_us < *until_us)?;
+            base.clients.pause.filter(|(until_us, _)| base.now_us < *until_us)?;
         // Whoever is to end the pause may have to connect first.
         if spec.name.starts_with("client") || matches!(spec.name, "auth" | "hello") {
             return None;
         }
-        let client = self.clients.get(index)?;
+        let client = base.clients.get(index)?;
         let writes = match &client.transaction {
             _ if !writes_only => Some(true),
             Some(queued) if spec.name == "exec" => queued.requests().try_fold(false, |any, it| {
                 let spec = command::resolve(it.arg(0), it.iter().nth(1));
-                Some(any || spec.map_or(Some(false), |spec| self.may_write(spec, it))?)
+                Some(any || spec.map_or(Some(false), |spec| self.may_write(scripts, spec, it))?)
             }),
-            _ => self.may_write(spec, request),
+            _ => self.may_write(scripts, spec, request),
         };
         if let Some(writes) = writes {
             return writes.then_some(Stall::Paused);
         }
-        self.readonly_functions.waiting.push((index, client.generation));
-        if self.readonly_functions.waiting.len() == 1 {
-            self.inquire(None, Goal::ReadOnlyFunctions);
+        self.waiting.push((index, client.generation));
+        if self.waiting.len() == 1 {
+            inquiries.inquire(base, None, Goal::ReadOnlyFunctions);
         }
         Some(Stall::Script)
     }
 
     /// Redis's `CMD_WRITE | CMD_MAY_REPLICATE`, and what a script says of itself. `None`: functions must be listed first.
-    fn may_write(&self, spec: &CommandSpec, request: &RawRequest) -> Option<bool> {
+    fn may_write(
+        &self,
+        scripts: &Scripts,
+        spec: &CommandSpec,
+        request: &RawRequest,
+    ) -> Option<bool> {
         Some(match spec.name {
             "publish" | "spublish" | "pfcount" => true,
             "eval" => !declares_no_writes(request.arg(1)),
-            "evalsha" => !self.scripts.is_readonly(request.arg(1)),
+            "evalsha" => !scripts.is_readonly(request.arg(1)),
             "fcall" => {
-                let names = self.readonly_functions.names.as_ref()?;
+                let names = self.names.as_ref()?;
                 !names.contains(&request.arg(1).to_ascii_lowercase())
             }
             _ => spec.is_write(),
@@ -79,7 +86,11 @@ impl WorkerCore {
     }
 
     /// After an error all functions count as writing.
-    pub(super) fn take_readonly_functions(&mut self, answers: &[(ShardIndex, Bytes)]) {
+    pub(crate) fn take_readonly_functions(
+        &mut self,
+        base: &mut Base,
+        answers: &[(ShardIndex, Bytes)],
+    ) {
         let list = answers.first().and_then(|(_, answer)| reply::parse(answer).ok());
         let libraries = list.as_ref().and_then(Value::as_array).unwrap_or_default();
         let names = libraries
@@ -92,8 +103,16 @@ impl WorkerCore {
                 let is_readonly = flags.iter().any(|flag| flag.as_bytes() == Some(b"no-writes"));
                 is_readonly.then(|| name.to_ascii_lowercase())
             });
-        self.readonly_functions.names = Some(names.collect());
-        self.clients.unstall(std::mem::take(&mut self.readonly_functions.waiting));
+        self.names = Some(names.collect());
+        base.clients.unstall(std::mem::take(&mut self.waiting));
+    }
+}
+
+/// A pause of clients ends at the next tick.
+pub(crate) fn unpause(base: &mut Base) {
+    if let Some((until_us, _)) = &mut base.clients.pause {
+        *until_us = 0;
+        base.upstream.hurry_up();
     }
 }
 

@@ -4,12 +4,14 @@
 //! client is answered when this worker and all nodes have the changed metadata, too: what it changed
 //! holds from then on, whoever is asked. Until then none of its later commands runs.
 
+use crate::core::Action;
+use crate::core::base::Base;
 use crate::core::clients::Stall;
 use crate::core::index::ClientIndex;
-use crate::core::{Action, Now, WorkerCore};
 use bytes::BytesMut;
 use holdfast_proto::resp::{RawRequest, encode};
 use holdfast_proto::v1;
+use slab::Slab;
 use std::collections::BTreeMap;
 
 /// A change is answered after at most this long once the sentinels have it, even when somebody is
@@ -52,9 +54,6 @@ pub enum ChangeError {
     Unavailable,
 }
 
-/// The error of a change that no sentinel has answered.
-const UNAVAILABLE: &str = "ERR the sentinels do not answer; the change may or may not be made";
-
 /// Where the answer to a change goes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum ChangePlace {
@@ -63,33 +62,39 @@ pub(crate) enum ChangePlace {
     Exec,
 }
 
+/// The changes under way for a worker's clients, by the `ask` of their [`Action::Propose`].
+#[derive(Default)]
+pub(crate) struct Proposals {
+    slab: Slab<Proposal>,
+}
+
 /// A change on its way.
 pub(crate) struct Proposal {
-    client: ClientIndex,
+    pub(crate) client: ClientIndex,
     generation: u32,
-    place: ChangePlace,
+    pub(crate) place: ChangePlace,
     /// The command, to be run again when its change was based on old metadata.
-    request: RawRequest,
+    pub(crate) request: RawRequest,
     attempts: u32,
     /// Of its change.
     bytes: usize,
     /// Answered from this version of the metadata on, or after this time.
     arrived: Option<(u64, u64)>,
     /// The reply in RESP once it is made.
-    answer: Vec<u8>,
+    pub(crate) answer: Vec<u8>,
 }
 
-impl WorkerCore {
-    fn answer_change(&mut self, index: ClientIndex, place: ChangePlace, answer: &[u8]) {
-        match place {
-            ChangePlace::Reply(reply) => self.clients.answer(index, reply, answer),
-            ChangePlace::Exec => self.exec_goes_on(index, answer),
-        }
+impl Proposal {
+    pub(crate) fn may_be_repeated(&self) -> bool {
+        self.attempts < ATTEMPTS_MAX
     }
+}
 
+impl Proposals {
     /// Proposes a change in the name of a client; its reply will be `answer`. A refusal is written to `out`.
-    pub(crate) fn propose(
+    pub(super) fn propose(
         &mut self,
+        base: &mut Base,
         index: ClientIndex,
         request: &RawRequest,
         change: Change,
@@ -97,12 +102,12 @@ impl WorkerCore {
         out: &mut BytesMut,
     ) {
         let bytes = change.bytes();
-        let others: usize = self.proposals.iter().map(|(_, proposal)| proposal.bytes).sum();
+        let others: usize = self.slab.iter().map(|(_, proposal)| proposal.bytes).sum();
         let is_too_long = others > 0 && others + bytes > UNDER_WAY_BYTES_MAX;
-        if self.proposals.len() >= UNDER_WAY_MAX || is_too_long {
+        if self.slab.len() >= UNDER_WAY_MAX || is_too_long {
             return encode::error(out, "ERR too many changes are under way; try again");
         }
-        let Some(client) = self.clients.get_mut(index) else { return };
+        let Some(client) = base.clients.get_mut(index) else { return };
         let place = match client.change_place.take() {
             Some(place) => place,
             None => ChangePlace::Reply(client.expect_reply()),
@@ -120,84 +125,43 @@ impl WorkerCore {
             arrived: None,
             answer,
         };
-        let ask = self.proposals.insert(proposal);
-        self.actions.push(Action::Propose { ask, change });
+        let ask = self.slab.insert(proposal);
+        base.actions.push(Action::Propose { ask, change });
     }
 
-    /// The sentinels' answer to [`Action::Propose`]: a version of the metadata that has the change.
-    pub fn proposed(&mut self, ask: usize, result: Result<u64, ChangeError>, now: Now) {
-        self.set_now(now);
-        match result {
-            Ok(version) => {
-                if let Some(proposal) = self.proposals.get_mut(ask) {
-                    proposal.arrived = Some((version, self.now_us + ARRIVAL_MAX_US));
-                }
-                self.finish_proposals();
-            }
-            Err(ChangeError::Stale) => self.propose_again(ask),
-            Err(ChangeError::Refused(text)) => self.end_proposal(ask, &format!("ERR {text}")),
-            Err(ChangeError::Unavailable) => self.end_proposal(ask, UNAVAILABLE),
-        }
-        self.settle();
-    }
-
-    /// Answers the changes that hold by now.
-    pub(crate) fn finish_proposals(&mut self) {
-        if self.proposals.is_empty() {
-            return;
-        }
-        let own = self.upstream.map().version;
-        let version = self.upstream.followed_version().map_or(own, |nodes| own.min(nodes));
-        let now_us = self.now_us;
-        let done: Vec<usize> = self
-            .proposals
-            .iter()
-            .filter(|(_, p)| p.arrived.is_some_and(|(at, until)| version >= at || now_us >= until))
-            .map(|(ask, _)| ask)
-            .collect();
-        for ask in done {
-            let proposal = self.proposals.remove(ask);
-            if self.clients.of_generation(proposal.client, proposal.generation).is_some() {
-                self.answer_change(proposal.client, proposal.place, &proposal.answer);
-            }
+    /// The sentinels have made the change, in this version of the metadata.
+    pub(crate) fn note_made(&mut self, base: &Base, ask: usize, version: u64) {
+        if let Some(proposal) = self.slab.get_mut(ask) {
+            proposal.arrived = Some((version, base.now_us + ARRIVAL_MAX_US));
         }
     }
 
-    fn end_proposal(&mut self, ask: usize, error: &str) {
-        let Some(proposal) = self.proposals.try_remove(ask) else { return };
-        if self.clients.of_generation(proposal.client, proposal.generation).is_some() {
-            let mut out = BytesMut::new();
-            encode::error(&mut out, error);
-            self.answer_change(proposal.client, proposal.place, &out);
-        }
+    /// The changes that hold by now.
+    pub(crate) fn due(&self, base: &Base) -> Vec<usize> {
+        let own = base.upstream.map().version;
+        let version = base.upstream.followed_version().map_or(own, |nodes| own.min(nodes));
+        let is_due = |(at, until_us)| version >= at || base.now_us >= until_us;
+        let due = self.slab.iter().filter(|(_, it)| it.arrived.is_some_and(is_due));
+        due.map(|(ask, _)| ask).collect()
     }
 
-    /// Runs the command again on the newest metadata.
-    fn propose_again(&mut self, ask: usize) {
-        let Some(proposal) = self.proposals.get(ask) else { return };
-        if proposal.attempts >= ATTEMPTS_MAX {
-            return self.end_proposal(ask, "ERR the users are being changed by others, try again");
+    pub(crate) fn is_empty(&self) -> bool {
+        self.slab.is_empty()
+    }
+
+    /// Removes a change, and returns it if its client is still there.
+    pub(crate) fn take(&mut self, base: &mut Base, ask: usize) -> Option<Proposal> {
+        let proposal = self.slab.try_remove(ask)?;
+        base.clients.of_generation(proposal.client, proposal.generation).map(|_| proposal)
+    }
+
+    /// The command of `former` has proposed its change again.
+    pub(crate) fn note_repeated(&mut self, former: &Proposal) {
+        let mut all = self.slab.iter_mut().map(|(_, proposal)| proposal);
+        if let Some(proposal) =
+            all.find(|it| it.client == former.client && it.place == former.place)
+        {
+            proposal.attempts = former.attempts + 1;
         }
-        let Proposal { client: index, generation, place, request, attempts, .. } =
-            self.proposals.remove(ask);
-        let Some(client) = self.clients.of_generation(index, generation) else { return };
-        client.change_place = Some(place);
-        let before = self.actions.len();
-        let mut out = BytesMut::new();
-        if let Some(run) = super::local::run_of(request.arg(0)) {
-            run(self, index, &request, &mut out);
-        }
-        if self.actions.len() > before {
-            if let Some((_, proposal)) =
-                self.proposals.iter_mut().find(|(_, p)| p.client == index && p.place == place)
-            {
-                proposal.attempts = attempts + 1;
-            }
-            return;
-        }
-        if let Some(client) = self.clients.get_mut(index) {
-            client.change_place = None;
-        }
-        self.answer_change(index, place, &out);
     }
 }

@@ -4,10 +4,9 @@
 //! process reach each other through channels that lose nothing. Clients of other proxies are out of
 //! reach: an invalidation that was lost between proxies would leave a client with an old copy.
 
-use super::other_workers::{Merge, WorkersAsk};
-use crate::core::clients::Stall;
-use crate::core::index::ClientIndex;
-use crate::core::{Action, CLIENT_COUNT_BITS, CLIENT_COUNT_MASK, Now, WorkerCore};
+use super::{PubSub, TrackingTable, WorkersAsks, tracking};
+use crate::core::base::Base;
+use crate::core::{Action, CLIENT_COUNT_BITS, CLIENT_COUNT_MASK};
 use bytes::{Bytes, BytesMut};
 use holdfast_proto::resp::{Args, RawRequest, encode};
 
@@ -60,83 +59,68 @@ fn worker_of(client: u64, workers: usize) -> usize {
     ((client & CLIENT_COUNT_MASK) % workers.max(1) as u64) as usize
 }
 
-impl WorkerCore {
-    /// Whether this id can only be that of a client of another worker of this proxy.
-    pub(crate) fn is_of_other_worker(&self, id: u64) -> bool {
-        id >> CLIENT_COUNT_BITS == self.config.proxy_id & 0xffff
-            && worker_of(id, self.config.worker_count as usize) != self.config.worker_index as usize
-    }
+/// Whether this id can only be that of a client of another worker of this proxy.
+pub(super) fn is_of_other_worker(base: &Base, id: u64) -> bool {
+    id >> CLIENT_COUNT_BITS == base.config.proxy_id & 0xffff
+        && worker_of(id, base.config.worker_count as usize) != base.config.worker_index as usize
+}
 
-    /// CLIENT TRACKING that names a client of another worker: asks that worker; the client waits.
-    /// `false`: it is another command.
-    pub(crate) fn asked_for_target(&mut self, index: ClientIndex, request: &RawRequest) -> bool {
-        let Some(target) = self.redirect_elsewhere(request) else { return false };
-        let Some(client) = self.clients.get_mut(index) else { return false };
-        let reply = client.expect_reply();
-        // What it reads next is tracked.
-        client.stall = Stall::Reply(reply);
-        let (generation, resp3, source) = (client.generation, client.resp3, client.id);
-        let own = request.raw.clone();
-        let ask = WorkersAsk {
-            client: index,
-            generation,
-            reply: Some(reply),
-            resp3,
-            how: Merge::Own,
-            own,
-            then: Default::default(),
-        };
-        let ask = self.workers_asks.insert(ask);
-        self.actions.push(Action::Redirect(Redirected::Ask { ask, source, target }));
-        true
+/// Answers or carries out a message of another worker.
+pub(crate) fn handle_redirected(
+    base: &mut Base,
+    pubsub: &mut PubSub,
+    tracking: &mut TrackingTable,
+    workers_asks: &mut WorkersAsks,
+    message: Redirected,
+) {
+    match message {
+        Redirected::Ask { ask, source, target } => {
+            if !is_of_other_worker(base, target) {
+                let exists = base.clients.by_id(target).is_some();
+                let known = Redirected::Known { ask, source, exists };
+                base.actions.push(Action::Redirect(known));
+            }
+        }
+        Redirected::Known { ask, source, exists } => {
+            if !is_of_other_worker(base, source) {
+                finish_tracking(base, pubsub, tracking, workers_asks, ask, exists);
+            }
+        }
+        Redirected::Forget { source, target, keys } => match base.clients.by_id(target) {
+            Some(target) => tracking::tell_to_forget(base, target, true, &keys, None),
+            None if is_of_other_worker(base, target) => {}
+            None => base.actions.push(Action::Redirect(Redirected::Broken { source })),
+        },
+        Redirected::Broken { source } => {
+            if let Some(index) = base.clients.by_id(source) {
+                tracking::redirection_broke(base, index);
+            }
+        }
     }
+}
 
-    /// What another worker has to say.
-    pub fn redirected(&mut self, message: Redirected, now: Now) {
-        self.set_now(now);
-        match message {
-            Redirected::Ask { ask, source, target } => {
-                if !self.is_of_other_worker(target) {
-                    let exists = self.clients.by_id(target).is_some();
-                    let known = Redirected::Known { ask, source, exists };
-                    self.actions.push(Action::Redirect(known));
-                }
-            }
-            Redirected::Known { ask, source, exists } => {
-                if !self.is_of_other_worker(source) {
-                    self.finish_tracking(ask, exists);
-                }
-            }
-            Redirected::Forget { source, target, keys } => match self.clients.by_id(target) {
-                Some(target) => self.tell_to_forget(target, true, &keys, None),
-                None if self.is_of_other_worker(target) => {}
-                None => self.actions.push(Action::Redirect(Redirected::Broken { source })),
-            },
-            Redirected::Broken { source } => {
-                if let Some(index) = self.clients.by_id(source) {
-                    self.redirection_broke(index);
-                }
-            }
-        }
-        self.settle();
+/// The other worker has said whether the client is there.
+fn finish_tracking(
+    base: &mut Base,
+    pubsub: &mut PubSub,
+    tracking: &mut TrackingTable,
+    workers_asks: &mut WorkersAsks,
+    ask: usize,
+    exists: bool,
+) {
+    let Some(ask) = workers_asks.take(ask) else { return };
+    if base.clients.of_generation(ask.client, ask.generation).is_none() {
+        return;
     }
-
-    /// The other worker has said whether the client is there.
-    fn finish_tracking(&mut self, ask: usize, exists: bool) {
-        let Some(ask) = self.workers_asks.try_remove(ask) else { return };
-        if self.clients.of_generation(ask.client, ask.generation).is_none() {
-            return;
+    let mut reply = BytesMut::new();
+    if let Ok(args) = Args::parse(&ask.own) {
+        let request = RawRequest { raw: ask.own, args };
+        match tracking.set_tracking(base, pubsub, ask.client, &request, exists) {
+            Ok(()) => encode::ok(&mut reply),
+            Err(text) => encode::error(&mut reply, &text),
         }
-        let mut reply = BytesMut::new();
-        if let Ok(args) = Args::parse(&ask.own) {
-            let request = RawRequest { raw: ask.own, args };
-            match self.set_tracking(ask.client, &request, exists) {
-                Ok(()) => encode::ok(&mut reply),
-                Err(text) => encode::error(&mut reply, &text),
-            }
-        }
-        if let Some(number) = ask.reply {
-            self.clients.answer(ask.client, number, &reply);
-        }
+    }
+    if let Some(number) = ask.reply {
+        base.clients.answer(ask.client, number, &reply);
     }
 }

@@ -5,8 +5,9 @@
 //! takes keys from one pass to another, so the walk then begins anew.
 
 use super::scatter::Part;
+use crate::core::base::Base;
 use crate::core::index::ShardIndex;
-use crate::core::{WorkerCore, respond};
+use crate::core::respond;
 use bytes::{Bytes, BytesMut};
 use holdfast_proto::frame::flags;
 use holdfast_proto::resp::{RawRequest, encode, reply};
@@ -68,75 +69,67 @@ pub(super) fn is_by_slot(request: &RawRequest) -> bool {
     number(request.arg(1)).is_some_and(|cursor| !(cursor >> PASS_SHIFT).is_multiple_of(128))
 }
 
-impl WorkerCore {
-    /// What is to be asked for this SCAN.
-    pub(super) fn scan(
-        &self,
-        db: u16,
-        request: &RawRequest,
-    ) -> Result<(ScanStep, Part), &'static str> {
-        let cursor = number(request.arg(1)).ok_or(respond::BAD_CURSOR)?;
-        let cursor =
-            without_rules(cursor, self.topology.rules_epoch).filter(|_| is_by_slot(request));
-        // Any other cursor is of a time before: SCAN may repeat keys, and must not miss any.
-        let step = self.step_by_slot(db, cursor.unwrap_or(1 << PASS_SHIFT));
-        let (step, shard, inner) = step.ok_or(respond::SLOT_NOT_SERVED)?;
-        let mut body = BytesMut::with_capacity(request.raw.len() + 8);
-        encode::array(&mut body, request.len());
-        encode::bulk(&mut body, request.arg(0));
-        encode::bulk_integer(&mut body, inner as i64);
-        request.iter().skip(2).for_each(|arg| encode::bulk(&mut body, arg));
-        Ok((step, (shard, self.upstream.map().keyless_slot(shard), body.freeze(), flags::KEYLESS)))
-    }
+/// What is to be asked for this SCAN.
+pub(super) fn scan(
+    base: &Base,
+    db: u16,
+    request: &RawRequest,
+) -> Result<(ScanStep, Part), &'static str> {
+    let cursor = number(request.arg(1)).ok_or(respond::BAD_CURSOR)?;
+    let cursor = without_rules(cursor, base.topology.rules_epoch).filter(|_| is_by_slot(request));
+    // Any other cursor is of a time before: SCAN may repeat keys, and must not miss any.
+    let step = step_by_slot(base, db, cursor.unwrap_or(1 << PASS_SHIFT));
+    let (step, shard, inner) = step.ok_or(respond::SLOT_NOT_SERVED)?;
+    let mut body = BytesMut::with_capacity(request.raw.len() + 8);
+    encode::array(&mut body, request.len());
+    encode::bulk(&mut body, request.arg(0));
+    encode::bulk_integer(&mut body, inner as i64);
+    request.iter().skip(2).for_each(|arg| encode::bulk(&mut body, arg));
+    Ok((step, (shard, base.upstream.map().keyless_slot(shard), body.freeze(), flags::KEYLESS)))
+}
 
-    fn step_by_slot(&self, db: u16, cursor: u64) -> Option<(ScanStep, ShardIndex, u64)> {
-        let (map, pass, slot) = (self.upstream.map(), cursor >> PASS_SHIFT, slot_of(cursor));
-        let pinned = self.slot_of_pass(pass);
-        let shard = map.shard_of(pinned.unwrap_or(slot))?;
-        let mark = u64::from(map.id_of(shard).0) & SHARD_MASK;
-        // A slot that has moved is begun again: its keys may be in another order there.
-        let stayed = cursor >> INNER_BITS & SHARD_MASK == mark;
-        let inner = if stayed { cursor % (1 << INNER_BITS) } else { slot.get().into() };
-        let end = map.end_of_run(slot).filter(|_| pinned.is_none());
-        Some((
-            ScanStep { db, pass, mark, end, rules_epoch: self.topology.rules_epoch },
-            shard,
-            inner,
-        ))
-    }
+fn step_by_slot(base: &Base, db: u16, cursor: u64) -> Option<(ScanStep, ShardIndex, u64)> {
+    let (map, pass, slot) = (base.upstream.map(), cursor >> PASS_SHIFT, slot_of(cursor));
+    let pinned = slot_of_pass(base, pass);
+    let shard = map.shard_of(pinned.unwrap_or(slot))?;
+    let mark = u64::from(map.id_of(shard).0) & SHARD_MASK;
+    // A slot that has moved is begun again: its keys may be in another order there.
+    let stayed = cursor >> INNER_BITS & SHARD_MASK == mark;
+    let inner = if stayed { cursor % (1 << INNER_BITS) } else { slot.get().into() };
+    let end = map.end_of_run(slot).filter(|_| pinned.is_none());
+    Some((ScanStep { db, pass, mark, end, rules_epoch: base.topology.rules_epoch }, shard, inner))
+}
 
-    /// Whose pinned keys a pass is for.
-    fn slot_of_pass(&self, pass: u64) -> Option<Slot> {
-        let slots: BTreeSet<Slot> =
-            self.settings.colocation_rules.rules().iter().map(|rule| rule.slot).collect();
-        slots.into_iter().nth(pass.checked_sub(2)? as usize)
-    }
+/// Whose pinned keys a pass is for.
+fn slot_of_pass(base: &Base, pass: u64) -> Option<Slot> {
+    let slots: BTreeSet<Slot> =
+        base.settings.colocation_rules.rules().iter().map(|rule| rule.slot).collect();
+    slots.into_iter().nth(pass.checked_sub(2)? as usize)
+}
 
-    /// The shard's reply as the client gets it.
-    pub(super) fn scanned(&self, step: &ScanStep, part: &Bytes) -> Option<Bytes> {
-        let value = reply::parse(part).ok()?;
-        let [inner, keys] = value.as_array()? else { return None };
-        let inner = number(inner.as_bytes()?)?;
-        let mut keys: Vec<&[u8]> =
-            keys.as_array()?.iter().filter_map(|key| key.as_bytes()).collect();
-        let ScanStep { db, pass, mark, end, rules_epoch } = *step;
-        let (rules, pinned) = (&self.settings.colocation_rules, self.slot_of_pass(pass));
-        let is_within = |slot| end.is_none_or(|end| slot < end);
-        keys.retain(|key| rules.pinned_slot(db, key) == pinned && is_within(Slot::of_key(key)));
-        let cursor = match end {
-            _ if inner > 0 && is_within(slot_of(inner)) => {
-                pass << PASS_SHIFT | mark << INNER_BITS | inner
-            }
-            Some(end) => pass << PASS_SHIFT | u64::from(end.get()),
-            None if rules_epoch != self.topology.rules_epoch => 1 << PASS_SHIFT,
-            None => self.slot_of_pass(pass + 1).map_or(0, |_| (pass + 1) << PASS_SHIFT),
-        };
-        let mut out = BytesMut::with_capacity(part.len() + 16);
-        encode::array(&mut out, 2);
-        encode::bulk(&mut out, with_rules(cursor, rules_epoch).to_string().as_bytes());
-        encode::command(&mut out, keys.into_iter());
-        Some(out.freeze())
-    }
+/// The shard's reply as the client gets it.
+pub(super) fn scanned(base: &Base, step: &ScanStep, part: &Bytes) -> Option<Bytes> {
+    let value = reply::parse(part).ok()?;
+    let [inner, keys] = value.as_array()? else { return None };
+    let inner = number(inner.as_bytes()?)?;
+    let mut keys: Vec<&[u8]> = keys.as_array()?.iter().filter_map(|key| key.as_bytes()).collect();
+    let ScanStep { db, pass, mark, end, rules_epoch } = *step;
+    let (rules, pinned) = (&base.settings.colocation_rules, slot_of_pass(base, pass));
+    let is_within = |slot| end.is_none_or(|end| slot < end);
+    keys.retain(|key| rules.pinned_slot(db, key) == pinned && is_within(Slot::of_key(key)));
+    let cursor = match end {
+        _ if inner > 0 && is_within(slot_of(inner)) => {
+            pass << PASS_SHIFT | mark << INNER_BITS | inner
+        }
+        Some(end) => pass << PASS_SHIFT | u64::from(end.get()),
+        None if rules_epoch != base.topology.rules_epoch => 1 << PASS_SHIFT,
+        None => slot_of_pass(base, pass + 1).map_or(0, |_| (pass + 1) << PASS_SHIFT),
+    };
+    let mut out = BytesMut::with_capacity(part.len() + 16);
+    encode::array(&mut out, 2);
+    encode::bulk(&mut out, with_rules(cursor, rules_epoch).to_string().as_bytes());
+    encode::command(&mut out, keys.into_iter());
+    Some(out.freeze())
 }
 
 #[cfg(test)]

@@ -4,16 +4,17 @@
 //! one shard nothing is split. Writes of keys and functions come here only during a rolling upgrade, until the shards take
 //! part in [transactions](super::cross_shard).
 
-use super::Resolved;
 use super::local::Gather;
-use super::routing::Route;
 use super::scan::{self, ScanStep};
 use super::snapshot_read::{NO_ROOM, SHORT_BYTES};
 use super::turns::{Turn, Turns};
+use super::{Resolved, tracking, transaction};
+use crate::core::base::Base;
 use crate::core::index::{ClientIndex, ShardIndex};
-use crate::core::upstream::{Asker, Handle, Owner};
-use crate::core::upstream::{Draft, READ_COMMAND, REQUEST_OVERHEAD_BYTES, WRITE_COMMAND};
-use crate::core::{WorkerCore, respond};
+use crate::core::respond;
+use crate::core::upstream::{
+    Asker, Draft, Handle, Owner, READ_COMMAND, REQUEST_OVERHEAD_BYTES, WRITE_COMMAND,
+};
 use bytes::{Bytes, BytesMut};
 use holdfast_proto::frame::flags;
 use holdfast_proto::resp::reply::{self, Value};
@@ -26,7 +27,7 @@ use std::ops::RangeInclusive;
 const COPIES_BYTES: RangeInclusive<usize> = 4 << 20..=32 << 20;
 /// Each shard has room for a library of 1 MiB.
 const CODE_BYTES_MIN: usize = 1025 << 10;
-const TOO_LONG_FOR_ALL: &str =
+pub(super) const TOO_LONG_FOR_ALL: &str =
     "ERR the command is too long to be sent to so many shards (maxmemory, client-bytes-max)";
 
 /// Commands that can be split.
@@ -65,9 +66,9 @@ impl Spread {
 pub(super) type Part = (ShardIndex, Slot, Bytes, u8);
 
 /// One split command.
-pub(crate) struct Scatter {
-    pub(crate) client: ClientIndex,
-    pub(crate) generation: u32,
+struct Scatter {
+    client: ClientIndex,
+    generation: u32,
     /// The client's reply, or the position of a command in its transaction.
     place: ReplyPlace,
     merge: Merge,
@@ -92,7 +93,7 @@ impl Scatter {
 }
 
 #[derive(Clone, Copy)]
-pub(super) enum ReplyPlace {
+pub(crate) enum ReplyPlace {
     Reply(u32),
     Queued(u32),
     /// Of another split command: its index, and the part whose keys a move has parted.
@@ -115,11 +116,26 @@ enum Merge {
     Gather(Gather, RawRequest),
 }
 
+/// The shards' answers to a command about the whole cluster. Its reply needs the worker's own numbers too.
+pub(crate) struct Gathered {
+    pub(super) client: ClientIndex,
+    pub(super) place: ReplyPlace,
+    pub(super) gather: Gather,
+    pub(super) request: RawRequest,
+    pub(super) parts: Vec<Bytes>,
+}
+
+/// What the parts of a command have become.
+enum Merged {
+    Reply(Bytes),
+    Gathered(Gathered),
+}
+
 /// The split commands of a worker.
 #[derive(Default)]
 pub(crate) struct Scatters {
-    pub(crate) slab: Slab<Scatter>,
-    pub(super) turns: Turns,
+    slab: Slab<Scatter>,
+    pub(crate) turns: Turns,
     /// Of the parts that have come.
     bytes: usize,
 }
@@ -132,96 +148,39 @@ fn turn_for(resolved: Resolved, merge: &Merge, parts: &[Part]) -> Option<Turn> {
     is_for_all.then(|| Turn { is_write: resolved.spec.is_logged(), bytes })
 }
 
-impl WorkerCore {
-    pub(crate) fn route_spread(
+impl Scatters {
+    /// Splits a client's command and sends the parts, or has the client wait.
+    pub(super) fn begin(
         &mut self,
+        base: &mut Base,
         index: ClientIndex,
         resolved: Resolved,
         spread: Spread,
         request: RawRequest,
     ) {
-        let continues = || spread == Spread::Scan && scan::is_by_slot(&request);
-        if !self.upstream.map().has_several_shards() && !continues() {
-            return self.route_data(index, resolved, request);
-        }
-        if spread == Spread::Pairs && request.len().is_multiple_of(2) {
-            let text = holdfast_proto::command::arity_error(resolved.spec);
-            return self.reject(index, resolved.index, &text);
-        }
-        let db = self.db_of(index);
-        if spread.has_keys()
-            && self.snapshot_group.is_none()
-            && let Route::One { shard, slot } = self.route(db, resolved.spec, &request)
-        {
-            return self.forward(index, resolved, request, shard, slot);
-        }
-        if self.reads_snapshot(resolved, &request) {
-            return self.route_snapshot(index, resolved, request);
-        }
-        if self.writes_across(resolved) {
-            if !spread.has_keys() && !self.fits_all_shards(index, resolved, &request) {
-                return self.reject(index, resolved.index, TOO_LONG_FOR_ALL);
-            }
-            let body = request.raw.clone();
-            return self.route_across(index, resolved, request, body);
-        }
-        let (merge, parts) = match self.split(index, resolved, spread, &request) {
+        let (merge, parts) = match split(base, index, resolved, spread, &request) {
             Ok(split) => split,
-            Err(text) => return self.reject(index, resolved.index, text),
+            Err(text) => return base.reject(index, resolved.index, text),
         };
-        let full = parts.iter().find(|(shard, ..)| self.upstream.has_no_room(*shard));
+        let full = parts.iter().find(|(shard, ..)| base.upstream.has_no_room(*shard));
         if let Some(&(shard, ..)) = full.filter(|_| spread.has_keys() || spread == Spread::Scan) {
-            return self.park_for_shard(index, shard, request);
+            return base.park_for_shard(index, shard, request);
         }
         if let Some(turn) = turn_for(resolved, &merge, &parts)
-            && !self.scatters.turns.admit(turn)
-            && !parts.iter().any(|(shard, ..)| self.is_overdue(index, *shard))
+            && !self.turns.admit(turn)
+            && !parts.iter().any(|(shard, ..)| base.is_overdue(index, *shard))
         {
-            return self.wait_for_turn(index, request, turn);
+            return self.turns.wait_for_turn(base, index, request, turn);
         }
-        if let Some(scatter) = self.scatter(index, resolved, merge, parts, None) {
-            self.keep_request(scatter, resolved, spread, request);
-        }
-    }
-
-    /// Whether a command for several shards is a transaction. Scripts are cached by their content, so in any order.
-    pub(super) fn writes_across(&self, resolved: Resolved) -> bool {
-        resolved.spec.is_logged()
-            && !resolved.spec.name.starts_with("script|")
-            && self.topology.has_transactions()
-    }
-
-    fn fits_all_shards(
-        &self,
-        index: ClientIndex,
-        resolved: Resolved,
-        request: &RawRequest,
-    ) -> bool {
-        let shards = self.upstream.map().serving_shards().len();
-        // A restore brings back what the cluster has had, one library at a time.
-        request.raw.len() * shards <= self.copies_bytes_max(resolved, shards)
-            || self.clients.get(index).is_some_and(|client| client.account.is_internal())
-    }
-
-    /// Of a request for all shards: this worker holds a copy for each, and so does a node that has them all.
-    fn copies_bytes_max(&self, resolved: Resolved, shards: usize) -> usize {
-        let of_worker = self.clients.budget.bytes_max;
-        if matches!(resolved.spec.name, "script|load" | "function|load" | "function|restore") {
-            // So much of it the shards have for code.
-            let room = Some(self.settings.maxmemory as usize / 4).filter(|bytes| *bytes > 0);
-            let of_proxy = of_worker.saturating_mul(self.config.worker_count.max(1) as usize);
-            room.unwrap_or(usize::MAX)
-                .min(of_proxy)
-                .max(*COPIES_BYTES.end())
-                .max(shards * CODE_BYTES_MIN)
-        } else {
-            of_worker.clamp(*COPIES_BYTES.start(), *COPIES_BYTES.end())
+        if let Some(scatter) = self.scatter(base, index, resolved, merge, parts, None) {
+            self.keep_request(base, scatter, resolved, spread, request);
         }
     }
 
     /// Splits a command anew whose client waits for its reply; the error is what it is told instead.
     pub(super) fn scatter_again(
         &mut self,
+        base: &mut Base,
         asker: Asker,
         place: ReplyPlace,
         resolved: Resolved,
@@ -229,18 +188,19 @@ impl WorkerCore {
         request: &RawRequest,
     ) -> Result<u32, &'static str> {
         // A later command may have been executed, if this proxy had not heard of the resharding in time.
-        let client = self.clients.of_generation(asker.client, asker.generation);
+        let client = base.clients.of_generation(asker.client, asker.generation);
         client.filter(|client| client.is_last_reply(asker.reply)).ok_or(respond::OUTDATED)?;
-        let (merge, parts) = self.split(asker.client, resolved, spread, request)?;
+        let split = split(base, asker.client, resolved, spread, request)?;
         let scatter = self
-            .send_parts(asker.client, Some(asker), place, resolved, merge, parts)
+            .send_parts(base, asker.client, Some(asker), place, resolved, split)
             .ok_or(respond::OUTDATED)?;
-        self.keep_request(scatter, resolved, spread, request.clone());
+        self.keep_request(base, scatter, resolved, spread, request.clone());
         Ok(scatter)
     }
 
     fn keep_request(
         &mut self,
+        base: &Base,
         scatter: u32,
         resolved: Resolved,
         spread: Spread,
@@ -248,117 +208,31 @@ impl WorkerCore {
     ) {
         let scatter = scatter as usize;
         if !spread.has_keys() {
-            self.scatters.slab[scatter].whole = Some((resolved, spread, request));
-        } else if let client = self.scatters.slab[scatter].client
-            && self.clients.get(client).is_some_and(|client| client.tracking.is_some())
+            self.slab[scatter].whole = Some((resolved, spread, request));
+        } else if let client = self.slab[scatter].client
+            && base.clients.get(client).is_some_and(|client| client.tracking.is_some())
             && resolved.spec.is_readonly()
         {
-            self.scatters.slab[scatter].tracked = Some((request.raw, self.tracks_now(client)));
+            self.slab[scatter].tracked = Some((request.raw, tracking::tracks_now(base, client)));
         }
-    }
-
-    /// The parts of a command by the present map.
-    fn split(
-        &self,
-        index: ClientIndex,
-        resolved: Resolved,
-        spread: Spread,
-        request: &RawRequest,
-    ) -> Result<(Merge, Vec<Part>), &'static str> {
-        let (db, swaps) = (self.db_of(index), resolved.spec.name == "swapdb");
-        let merge = match spread {
-            _ if swaps && self.locator().pins_one_of(&[request.arg(1), request.arg(2)]) => {
-                return Err(respond::SWAPDB_PINNED);
-            }
-            // It could not be repeated.
-            _ if swaps && self.topology.resharding.is_some() => {
-                return Err(respond::SWAPDB_RESHARDING);
-            }
-            Spread::Values | Spread::Pairs | Spread::Count => {
-                return self.split_keys(db, spread, request);
-            }
-            Spread::Scan => {
-                return self
-                    .scan(db, request)
-                    .map(|(step, part)| (Merge::Cursor(step), vec![part]));
-            }
-            Spread::Keys => Merge::Join,
-            Spread::Sum => Merge::Sum,
-            Spread::All => Merge::Ok,
-            Spread::Same => Merge::Same,
-            Spread::AnyOf => Merge::AnyOf,
-            Spread::Kill => Merge::Kill,
-            Spread::RandomKey => Merge::OneOf,
-        };
-        let map = self.upstream.map();
-        if !self.fits_all_shards(index, resolved, request) {
-            return Err(TOO_LONG_FOR_ALL);
-        }
-        let part = |&shard| (shard, map.keyless_slot(shard), request.raw.clone(), flags::KEYLESS);
-        Ok((merge, map.serving_shards().iter().map(part).collect()))
-    }
-
-    /// One part per shard that owns some of the keys.
-    fn split_keys(
-        &self,
-        db: u16,
-        spread: Spread,
-        request: &RawRequest,
-    ) -> Result<(Merge, Vec<Part>), &'static str> {
-        // Sent whole while there was one shard, which would have said so.
-        if spread == Spread::Pairs && request.len().is_multiple_of(2) {
-            return Err("ERR wrong number of arguments for 'mset' command");
-        }
-        let step = if spread == Spread::Pairs { 2 } else { 1 };
-        let mut groups: Vec<(ShardIndex, Slot, Vec<u32>)> = Vec::new();
-        for position in (1..request.len()).step_by(step) {
-            let slot = self.settings.colocation_rules.slot_of(db, request.arg(position));
-            let shard = self.upstream.map().shard_of(slot).ok_or(respond::SLOT_NOT_SERVED)?;
-            match groups.iter_mut().find(|(known, ..)| *known == shard) {
-                Some((.., positions)) => positions.push(position as u32),
-                None => groups.push((shard, slot, vec![position as u32])),
-            }
-        }
-
-        let bodies = groups
-            .iter()
-            .map(|(shard, slot, positions)| {
-                let mut body = BytesMut::new();
-                encode::array(&mut body, 1 + positions.len() * step);
-                encode::bulk(&mut body, request.arg(0));
-                for &position in positions {
-                    for offset in 0..step {
-                        encode::bulk(&mut body, request.arg(position as usize + offset));
-                    }
-                }
-                (*shard, *slot, body.freeze(), 0)
-            })
-            .collect();
-        let merge = match spread {
-            Spread::Values => {
-                Merge::Values(groups.into_iter().map(|(.., positions)| positions).collect())
-            }
-            Spread::Pairs => Merge::Ok,
-            _ => Merge::Sum,
-        };
-        Ok((merge, bodies))
     }
 
     fn scatter(
         &mut self,
+        base: &mut Base,
         index: ClientIndex,
         resolved: Resolved,
         merge: Merge,
         parts: Vec<Part>,
         queued: Option<u32>,
     ) -> Option<u32> {
-        if queued.is_none() && parts.iter().any(|(shard, ..)| self.is_overdue(index, *shard)) {
-            self.reject(index, resolved.index, respond::SHARD_DOWN);
+        if queued.is_none() && parts.iter().any(|(shard, ..)| base.is_overdue(index, *shard)) {
+            base.reject(index, resolved.index, respond::SHARD_DOWN);
             return None;
         }
-        self.stats.commands += 1;
+        base.stats.commands += 1;
         let write = resolved.spec.is_logged();
-        let client = self.clients.get_mut(index)?;
+        let client = base.clients.get_mut(index)?;
         let generation = client.generation;
         let place = match queued {
             Some(position) => ReplyPlace::Queued(position),
@@ -374,26 +248,26 @@ impl WorkerCore {
             ReplyPlace::Reply(reply) => Some(Asker { client: index, generation, reply }),
             _ => None,
         };
-        self.send_parts(index, asker, place, resolved, merge, parts)
+        self.send_parts(base, index, asker, place, resolved, (merge, parts))
     }
 
     fn send_parts(
         &mut self,
+        base: &mut Base,
         index: ClientIndex,
         asker: Option<Asker>,
         place: ReplyPlace,
         resolved: Resolved,
-        merge: Merge,
-        parts: Vec<Part>,
+        (merge, parts): (Merge, Vec<Part>),
     ) -> Option<u32> {
-        let (client, write) = (self.clients.get(index)?, resolved.spec.is_logged());
+        let (client, write) = (base.clients.get(index)?, resolved.spec.is_logged());
         let (generation, db) = (client.generation, client.db);
-        let client_flags = client.frame_flags(self.settings.compatibility);
+        let client_flags = client.frame_flags(base.settings.compatibility);
         let turn = turn_for(resolved, &merge, &parts);
         if let Some(turn) = turn {
-            self.scatters.turns.begin(turn);
+            self.turns.begin(turn);
         }
-        let scatter = self.scatters.slab.insert(Scatter {
+        let scatter = self.slab.insert(Scatter {
             client: index,
             generation,
             place,
@@ -407,9 +281,9 @@ impl WorkerCore {
             answered: None,
         }) as u32;
         for (part, (shard, slot, body, extra)) in parts.into_iter().enumerate() {
-            let client = self.clients.get(index);
+            let client = base.clients.get(index);
             let depends_on = client.map_or(Handle::NOWHERE, |client| client.last_write(shard));
-            let handle = self.upstream.submit(Draft {
+            let handle = base.upstream.submit(Draft {
                 owner: Owner::Scatter { index: scatter, part: part as u32, asker },
                 kind: if write { WRITE_COMMAND } else { READ_COMMAND },
                 flags: client_flags | extra,
@@ -420,65 +294,89 @@ impl WorkerCore {
                 command: resolved.index,
                 body,
             });
-            if write && let Some(client) = self.clients.get_mut(index) {
+            if write && let Some(client) = base.clients.get_mut(index) {
                 client.remember_write(shard, handle);
             }
         }
         Some(scatter)
     }
 
-    /// A part of a split command is answered; the last one answers the client.
-    pub(crate) fn deliver_part(&mut self, index: u32, part: u32, payload: Bytes) {
-        let Some(scatter) = self.scatters.slab.get_mut(index as usize) else { return };
+    /// A part of a split command is answered; the last one answers the client, unless that is left to the caller.
+    pub(crate) fn deliver_part(
+        &mut self,
+        base: &mut Base,
+        index: u32,
+        part: u32,
+        payload: Bytes,
+    ) -> Option<Gathered> {
+        let scatter = self.slab.get_mut(index as usize)?;
         scatter.waiting -= 1;
         // What the others keep counts, so that one of any size can end.
         let refused = scatter.waiting > 0
             && !scatter.write
             && payload.len() > SHORT_BYTES
-            && self.scatters.bytes - scatter.bytes() > self.clients.budget.bytes_max;
+            && self.bytes - scatter.bytes() > base.clients.budget.bytes_max;
         let payload = if refused { Bytes::from_static(NO_ROOM) } else { payload };
-        self.scatters.bytes += payload.len();
-        self.scatters.bytes -= std::mem::replace(&mut scatter.parts[part as usize], payload).len();
+        self.bytes += payload.len();
+        self.bytes -= std::mem::replace(&mut scatter.parts[part as usize], payload).len();
         if scatter.waiting > 0 {
-            return;
+            return None;
         }
-        let scatter = self.scatters.slab.remove(index as usize);
-        self.scatters.bytes -= scatter.bytes();
+        let scatter = self.slab.remove(index as usize);
+        self.bytes -= scatter.bytes();
         let turn = scatter.turn;
-        self.finish_scatter(scatter);
+        let gathered = self.finish_scatter(base, scatter);
         if let Some(turn) = turn {
-            self.end_turn(turn);
+            self.turns.end_turn(base, turn);
         }
+        gathered
     }
 
-    fn finish_scatter(&mut self, scatter: Scatter) {
+    fn finish_scatter(&mut self, base: &mut Base, scatter: Scatter) -> Option<Gathered> {
         let (client, generation) = (scatter.client, scatter.generation);
-        if self.clients.of_generation(client, generation).is_none() {
+        if base.clients.of_generation(client, generation).is_none() {
             if let ReplyPlace::Part(outer, part) = scatter.place {
-                self.deliver_part(outer, part, Bytes::new());
+                self.deliver_part(base, outer, part, Bytes::new());
             }
-            return;
+            return None;
         }
-        if self.repeat(&scatter) {
-            return;
+        if self.repeat(base, &scatter) {
+            return None;
         }
         let (place, tracked) = (scatter.place, scatter.tracked.clone());
-        let merged = self.merge(scatter);
-        match place {
-            ReplyPlace::Reply(reply) => self.clients.answer(client, reply, &merged),
-            ReplyPlace::Queued(position) => self.answer_queued(client, position, &merged),
-            ReplyPlace::Part(outer, part) => self.deliver_part(outer, part, merged),
+        match merge(base, scatter) {
+            Merged::Reply(reply) => self.answer(base, client, place, reply),
+            Merged::Gathered(gathered) => return Some(gathered),
         }
         if let (Some((raw, is_remembered)), ReplyPlace::Reply(reply)) = (tracked, place)
             && let asker = (Asker { client, generation, reply })
-            && (is_remembered || self.is_overtaken(asker))
+            && (is_remembered || tracking::is_overtaken(base, asker))
         {
-            self.invalidate_read(asker, &raw);
+            tracking::invalidate_read(base, asker, &raw);
+        }
+        None
+    }
+
+    /// Puts the reply to a split command into its place.
+    pub(super) fn answer(
+        &mut self,
+        base: &mut Base,
+        client: ClientIndex,
+        place: ReplyPlace,
+        merged: Bytes,
+    ) {
+        match place {
+            ReplyPlace::Reply(reply) => base.clients.answer(client, reply, &merged),
+            ReplyPlace::Queued(position) => {
+                transaction::answer_queued(base, client, position, &merged)
+            }
+            // Only a command with keys is split again, so the outer one gathers nothing.
+            ReplyPlace::Part(outer, part) => drop(self.deliver_part(base, outer, part, merged)),
         }
     }
 
     /// Sends a command about all slots again if one of its parts was outdated.
-    fn repeat(&mut self, scatter: &Scatter) -> bool {
+    fn repeat(&mut self, base: &mut Base, scatter: &Scatter) -> bool {
         let (Some((resolved, spread, request)), ReplyPlace::Reply(reply)) =
             (&scatter.whole, scatter.place)
         else {
@@ -490,121 +388,237 @@ impl WorkerCore {
             return false;
         }
         let asker = Asker { client: scatter.client, generation: scatter.generation, reply };
-        let Ok(again) = self.scatter_again(asker, scatter.place, *resolved, *spread, request)
+        let Ok(again) = self.scatter_again(base, asker, scatter.place, *resolved, *spread, request)
         else {
             return false;
         };
         let mut answers =
             scatter.answered.iter().chain(&scatter.parts).filter(|part| !is_unexecuted(part));
-        self.scatters.slab[again as usize].answered =
+        self.slab[again as usize].answered =
             answers.next().filter(|_| *spread == Spread::Same).cloned();
         true
     }
 
-    fn merge(&mut self, scatter: Scatter) -> Bytes {
-        let all_executed = || {
-            scatter
-                .parts
-                .iter()
-                .all(|part| part.first() != Some(&b'-') || part.starts_with(b"-ERR"))
-        };
-        if let Some(answer) = scatter.answered.filter(|_| all_executed()) {
-            return answer;
-        }
-        if let Some(refusal) = scatter.parts.iter().find(|part| *part == NO_ROOM) {
-            return refusal.clone();
-        }
-        if !matches!(scatter.merge, Merge::Gather(..) | Merge::Kill)
-            && let Some(error) = scatter.parts.iter().find(|part| part.first() == Some(&b'-'))
-        {
-            if scatter.write && is_unexecuted(error) && !scatter.parts.iter().all(is_unexecuted) {
-                // Clients send it again after that word, and some of it has been executed.
-                return respond::error_bytes(respond::OUTCOME_UNKNOWN);
-            }
-            let is_refusal =
-                |part: &Bytes| part.starts_with(b"-") && !part.starts_with(b"-OUTCOMEUNKNOWN");
-            let is_split = scatter.write && matches!(scatter.merge, Merge::Ok | Merge::Sum);
-            if is_split && is_refusal(error) && !scatter.parts.iter().all(is_refusal) {
-                // OOM and MISCONF say that nothing was changed.
-                return [&b"-OUTCOMEUNKNOWN Only some of the shards refused it: "[..], &error[1..]]
-                    .concat()
-                    .into();
-            }
-            return error.clone();
-        }
-        match scatter.merge {
-            Merge::Values(positions) => merge_values(&positions, &scatter.parts),
-            Merge::Sum => merge_sum(&scatter.parts),
-            Merge::Ok => Bytes::from_static(encode::OK),
-            Merge::Same => scatter.parts[0].clone(),
-            Merge::AnyOf => merge_any(&scatter.parts),
-            Merge::Kill => {
-                let shows_function = |part: &[u8]| {
-                    let running =
-                        part.get(4..).and_then(|it| it.strip_prefix(b"$14\r\nrunning_script\r\n"));
-                    matches!(running, Some([b'*' | b'%', ..]))
-                };
-                let found = scatter
-                    .parts
-                    .iter()
-                    .find(|part| part.starts_with(b"+") || shows_function(part));
-                let failed = scatter
-                    .parts
-                    .iter()
-                    .find(|part| part.starts_with(b"-") && !part.starts_with(b"-NOTBUSY"));
-                found.or(failed).unwrap_or(&scatter.parts[0]).clone()
-            }
-            Merge::Join => merge_join(&scatter.parts),
-            Merge::OneOf => {
-                let found: Vec<&Bytes> = scatter
-                    .parts
-                    .iter()
-                    .filter(|part| !matches!(part.as_ref(), b"$-1\r\n" | b"_\r\n"))
-                    .collect();
-                let count = found.len() as u64;
-                match count {
-                    0 => scatter.parts[0].clone(),
-                    _ => found[self.rng.below(count) as usize].clone(),
-                }
-            }
-            Merge::Cursor(step) => {
-                self.scanned(&step, &scatter.parts[0]).unwrap_or_else(|| scatter.parts[0].clone())
-            }
-            Merge::Gather(gather, request) => {
-                self.merge_gather(scatter.client, gather, &request, &scatter.parts)
-            }
-        }
-    }
-
-    /// A command about the whole cluster: `bodies` to the shards that are up, so that one that is
-    /// down does not make INFO wait.
-    pub(crate) fn ask_shards(
+    /// A command about the whole cluster goes to the shards that are up, so that one that is
+    /// down does not make INFO wait. False: none is up.
+    pub(super) fn ask_shards(
         &mut self,
+        base: &mut Base,
         index: ClientIndex,
         resolved: Resolved,
         gather: Gather,
         request: &RawRequest,
-        body: Bytes,
         queued: Option<u32>,
-    ) {
-        let parts: Vec<_> = self
+    ) -> bool {
+        let body = gather.question(request);
+        let parts: Vec<_> = base
             .upstream
             .map()
             .shards_up()
             .into_iter()
             .map(|shard| {
-                (shard, self.upstream.map().keyless_slot(shard), body.clone(), flags::KEYLESS)
+                (shard, base.upstream.map().keyless_slot(shard), body.clone(), flags::KEYLESS)
             })
             .collect();
         if parts.is_empty() {
-            let reply = self.merge_gather(index, gather, request, &[]);
-            return match queued {
-                Some(position) => self.answer_queued(index, position, &reply),
-                None => self.reply_with(index, |out| out.extend_from_slice(&reply)),
-            };
+            return false;
         }
-        self.scatter(index, resolved, Merge::Gather(gather, request.clone()), parts, queued);
+        self.scatter(base, index, resolved, Merge::Gather(gather, request.clone()), parts, queued);
+        true
     }
+}
+
+/// Whether a command for several shards is a transaction. Scripts are cached by their content, so in any order.
+pub(super) fn writes_across(base: &Base, resolved: Resolved) -> bool {
+    resolved.spec.is_logged()
+        && !resolved.spec.name.starts_with("script|")
+        && base.topology.has_transactions()
+}
+
+pub(super) fn fits_all_shards(
+    base: &Base,
+    index: ClientIndex,
+    resolved: Resolved,
+    request: &RawRequest,
+) -> bool {
+    let shards = base.upstream.map().serving_shards().len();
+    // A restore brings back what the cluster has had, one library at a time.
+    request.raw.len() * shards <= copies_bytes_max(base, resolved, shards)
+        || base.clients.get(index).is_some_and(|client| client.account.is_internal())
+}
+
+/// Of a request for all shards: this worker holds a copy for each, and so does a node that has them all.
+fn copies_bytes_max(base: &Base, resolved: Resolved, shards: usize) -> usize {
+    let of_worker = base.clients.budget.bytes_max;
+    if matches!(resolved.spec.name, "script|load" | "function|load" | "function|restore") {
+        // So much of it the shards have for code.
+        let room = Some(base.settings.maxmemory as usize / 4).filter(|bytes| *bytes > 0);
+        let of_proxy = of_worker.saturating_mul(base.config.worker_count.max(1) as usize);
+        room.unwrap_or(usize::MAX)
+            .min(of_proxy)
+            .max(*COPIES_BYTES.end())
+            .max(shards * CODE_BYTES_MIN)
+    } else {
+        of_worker.clamp(*COPIES_BYTES.start(), *COPIES_BYTES.end())
+    }
+}
+
+/// The parts of a command by the present map.
+fn split(
+    base: &Base,
+    index: ClientIndex,
+    resolved: Resolved,
+    spread: Spread,
+    request: &RawRequest,
+) -> Result<(Merge, Vec<Part>), &'static str> {
+    let (db, swaps) = (base.db_of(index), resolved.spec.name == "swapdb");
+    let merge = match spread {
+        _ if swaps && base.locator().pins_one_of(&[request.arg(1), request.arg(2)]) => {
+            return Err(respond::SWAPDB_PINNED);
+        }
+        // It could not be repeated.
+        _ if swaps && base.topology.resharding.is_some() => {
+            return Err(respond::SWAPDB_RESHARDING);
+        }
+        Spread::Values | Spread::Pairs | Spread::Count => {
+            return split_keys(base, db, spread, request);
+        }
+        Spread::Scan => {
+            return scan::scan(base, db, request)
+                .map(|(step, part)| (Merge::Cursor(step), vec![part]));
+        }
+        Spread::Keys => Merge::Join,
+        Spread::Sum => Merge::Sum,
+        Spread::All => Merge::Ok,
+        Spread::Same => Merge::Same,
+        Spread::AnyOf => Merge::AnyOf,
+        Spread::Kill => Merge::Kill,
+        Spread::RandomKey => Merge::OneOf,
+    };
+    let map = base.upstream.map();
+    if !fits_all_shards(base, index, resolved, request) {
+        return Err(TOO_LONG_FOR_ALL);
+    }
+    let part = |&shard| (shard, map.keyless_slot(shard), request.raw.clone(), flags::KEYLESS);
+    Ok((merge, map.serving_shards().iter().map(part).collect()))
+}
+
+/// One part per shard that owns some of the keys.
+fn split_keys(
+    base: &Base,
+    db: u16,
+    spread: Spread,
+    request: &RawRequest,
+) -> Result<(Merge, Vec<Part>), &'static str> {
+    // Sent whole while there was one shard, which would have said so.
+    if spread == Spread::Pairs && request.len().is_multiple_of(2) {
+        return Err("ERR wrong number of arguments for 'mset' command");
+    }
+    let step = if spread == Spread::Pairs { 2 } else { 1 };
+    let mut groups: Vec<(ShardIndex, Slot, Vec<u32>)> = Vec::new();
+    for position in (1..request.len()).step_by(step) {
+        let slot = base.settings.colocation_rules.slot_of(db, request.arg(position));
+        let shard = base.upstream.map().shard_of(slot).ok_or(respond::SLOT_NOT_SERVED)?;
+        match groups.iter_mut().find(|(known, ..)| *known == shard) {
+            Some((.., positions)) => positions.push(position as u32),
+            None => groups.push((shard, slot, vec![position as u32])),
+        }
+    }
+
+    let bodies = groups
+        .iter()
+        .map(|(shard, slot, positions)| {
+            let mut body = BytesMut::new();
+            encode::array(&mut body, 1 + positions.len() * step);
+            encode::bulk(&mut body, request.arg(0));
+            for &position in positions {
+                for offset in 0..step {
+                    encode::bulk(&mut body, request.arg(position as usize + offset));
+                }
+            }
+            (*shard, *slot, body.freeze(), 0)
+        })
+        .collect();
+    let merge = match spread {
+        Spread::Values => {
+            Merge::Values(groups.into_iter().map(|(.., positions)| positions).collect())
+        }
+        Spread::Pairs => Merge::Ok,
+        _ => Merge::Sum,
+    };
+    Ok((merge, bodies))
+}
+
+fn merge(base: &mut Base, scatter: Scatter) -> Merged {
+    let all_executed = || {
+        scatter.parts.iter().all(|part| part.first() != Some(&b'-') || part.starts_with(b"-ERR"))
+    };
+    if let Some(answer) = scatter.answered.filter(|_| all_executed()) {
+        return Merged::Reply(answer);
+    }
+    if let Some(refusal) = scatter.parts.iter().find(|part| *part == NO_ROOM) {
+        return Merged::Reply(refusal.clone());
+    }
+    if !matches!(scatter.merge, Merge::Gather(..) | Merge::Kill)
+        && let Some(error) = scatter.parts.iter().find(|part| part.first() == Some(&b'-'))
+    {
+        if scatter.write && is_unexecuted(error) && !scatter.parts.iter().all(is_unexecuted) {
+            // Clients send it again after that word, and some of it has been executed.
+            return Merged::Reply(respond::error_bytes(respond::OUTCOME_UNKNOWN));
+        }
+        let is_refusal =
+            |part: &Bytes| part.starts_with(b"-") && !part.starts_with(b"-OUTCOMEUNKNOWN");
+        let is_split = scatter.write && matches!(scatter.merge, Merge::Ok | Merge::Sum);
+        if is_split && is_refusal(error) && !scatter.parts.iter().all(is_refusal) {
+            // OOM and MISCONF say that nothing was changed.
+            return Merged::Reply(
+                [&b"-OUTCOMEUNKNOWN Only some of the shards refused it: "[..], &error[1..]]
+                    .concat()
+                    .into(),
+            );
+        }
+        return Merged::Reply(error.clone());
+    }
+    Merged::Reply(match scatter.merge {
+        Merge::Values(positions) => merge_values(&positions, &scatter.parts),
+        Merge::Sum => merge_sum(&scatter.parts),
+        Merge::Ok => Bytes::from_static(encode::OK),
+        Merge::Same => scatter.parts[0].clone(),
+        Merge::AnyOf => merge_any(&scatter.parts),
+        Merge::Kill => {
+            let shows_function = |part: &[u8]| {
+                let running =
+                    part.get(4..).and_then(|it| it.strip_prefix(b"$14\r\nrunning_script\r\n"));
+                matches!(running, Some([b'*' | b'%', ..]))
+            };
+            let found =
+                scatter.parts.iter().find(|part| part.starts_with(b"+") || shows_function(part));
+            let failed = scatter
+                .parts
+                .iter()
+                .find(|part| part.starts_with(b"-") && !part.starts_with(b"-NOTBUSY"));
+            found.or(failed).unwrap_or(&scatter.parts[0]).clone()
+        }
+        Merge::Join => merge_join(&scatter.parts),
+        Merge::OneOf => {
+            let found: Vec<&Bytes> = scatter
+                .parts
+                .iter()
+                .filter(|part| !matches!(part.as_ref(), b"$-1\r\n" | b"_\r\n"))
+                .collect();
+            let count = found.len() as u64;
+            match count {
+                0 => scatter.parts[0].clone(),
+                _ => found[base.rng.below(count) as usize].clone(),
+            }
+        }
+        Merge::Cursor(step) => scan::scanned(base, &step, &scatter.parts[0])
+            .unwrap_or_else(|| scatter.parts[0].clone()),
+        Merge::Gather(gather, request) => {
+            let Scatter { client, place, parts, .. } = scatter;
+            return Merged::Gathered(Gathered { client, place, gather, request, parts });
+        }
+    })
 }
 
 /// The header's number and where the elements begin, of an array or set.
@@ -688,4 +702,11 @@ pub(crate) fn merge_join<P: AsRef<[u8]>>(parts: &[P]) -> Bytes {
 /// An error after which clients send the command again.
 fn is_unexecuted(part: &Bytes) -> bool {
     part.starts_with(b"-CLUSTERDOWN") || respond::is_outdated(part)
+}
+
+#[cfg(test)]
+impl Scatters {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.slab.is_empty()
+    }
 }

@@ -11,16 +11,16 @@
 //! All this happens before the command gets its place in a lane, so the order of a client's commands
 //! and exactly-once are what they are for any other command.
 
-use super::Resolved;
 use super::cross_shard::Habit;
 use super::local::is_word;
 use super::routing::{Route, declares_no_writes};
 use super::scatter::Spread;
+use super::{Census, Habits, Resolved, tracking};
+use crate::core::base::Base;
 use crate::core::clients::Stall;
 use crate::core::index::{ClientIndex, ShardIndex};
-use crate::core::upstream::{Draft, READ_COMMAND, WRITE_COMMAND};
-use crate::core::upstream::{Handle, Owner};
-use crate::core::{WorkerCore, respond, stats};
+use crate::core::upstream::{Draft, Handle, Owner, READ_COMMAND, WRITE_COMMAND};
+use crate::core::{respond, stats};
 use bytes::{Bytes, BytesMut};
 use holdfast_proto::acl::split_caller;
 use holdfast_proto::command::CommandSpec;
@@ -122,106 +122,69 @@ impl Scripts {
         self.bytes = 0;
         self.places.clear();
     }
-}
 
-impl WorkerCore {
-    /// EVAL, EVALSHA, FCALL and their read-only forms.
-    pub(crate) fn handle_script(
+    /// Sends the call of a script to its shard, refuses it, or has its client wait. Returns it if it needs several shards.
+    pub(super) fn send_script(
         &mut self,
+        base: &mut Base,
+        census: &mut Census,
+        habits: &mut Habits,
         index: ClientIndex,
         resolved: Resolved,
         request: RawRequest,
-    ) {
-        let Some(WithScript { request, as_sent, brings }) =
-            self.with_script(index, resolved, request)
-        else {
-            return;
+    ) -> Option<RawRequest> {
+        let WithScript { request, as_sent, brings } =
+            self.with_script(base, habits, index, resolved, request)?;
+        let db = base.clients.get(index).map_or(0, |client| client.db);
+        let (shard, slot, keyless) = match script_place(base, db, resolved, &request) {
+            Ok(Some(place)) => place,
+            Ok(None) => return Some(request),
+            Err(text) => {
+                base.reject(index, resolved.index, text);
+                return None;
+            }
         };
-        let db = self.clients.get(index).map_or(0, |client| client.db);
-        match self.script_place(db, resolved, &request) {
-            Ok(None) => self.route_script_across(index, resolved, request),
-            Ok(Some((shard, slot, keyless))) => {
-                let habit = self.habit_of(resolved.spec.name, request.arg(1));
-                if habit == Habit::Across {
-                    return self.route_script_across(index, resolved, request);
-                }
-                if let Some(full) = self.upstream.without_room_for_script(shard, request.raw.len())
-                {
-                    // Its user may not have the right to EVAL.
-                    return self.park_for_shard(index, full, as_sent.unwrap_or(request));
-                }
-                self.take_census(index, resolved.spec, &request, false);
-                let logged = resolved.spec.is_logged();
-                let kind = if logged { WRITE_COMMAND } else { READ_COMMAND };
-                let track = if self.tracks_now(index) { flags::TRACK } else { 0 };
-                let flags = self.script_flags(keyless) | track;
-                let Some(client) = self.clients.get(index) else { return };
-                let raw = client.account.script_body(&request, self.rules_of_scripts().as_deref());
-                let sent = self.submit_for(index, resolved.index, kind, shard, slot, raw, flags);
-                if let Some(((reply, _), client)) = sent.zip(self.clients.get_mut(index)) {
-                    client.script_reply = Some(reply);
-                    if habit == Habit::Alone {
-                        client.stall = Stall::Reply(reply);
-                    }
-                }
-                // A read leaves no script behind.
-                if let Some(sha) = brings.filter(|_| logged && sent.is_some()) {
-                    self.scripts.note_place(shard, sha);
-                }
-                if !logged
-                    && let Some((number, _)) = sent
-                    && let Some(client) = self.clients.get_mut(index)
-                {
-                    client.remember_read(None, number);
-                }
-            }
-            Err(text) => self.reject(index, resolved.index, text),
+        let habit = habits.habit_of(base, resolved.spec.name, request.arg(1));
+        if habit == Habit::Across {
+            return Some(request);
         }
-    }
-
-    fn route_script_across(&mut self, index: ClientIndex, resolved: Resolved, request: RawRequest) {
-        let Some(client) = self.clients.get_mut(index) else { return };
-        client.script_reply = Some(client.next_reply());
-        let body = client.account.script_body(&request, None);
-        self.route_across(index, resolved, request, body);
-    }
-
-    /// The shard and slot in which a script runs, and whether it names no key. `None`: its keys are on several shards.
-    fn script_place(
-        &self,
-        db: u16,
-        resolved: Resolved,
-        request: &RawRequest,
-    ) -> Result<Option<(ShardIndex, Slot, bool)>, &'static str> {
-        match self.route(db, resolved.spec, request) {
-            Route::One { shard, slot } => Ok(Some((shard, slot, false))),
-            Route::Many => Ok(None),
-            Route::Unserved => Err(respond::SLOT_NOT_SERVED),
-            // The first shard; it also words the errors of what cannot be understood.
-            Route::Keyless | Route::Invalid => {
-                let shards = self.upstream.map().serving_shards();
-                let shard = *shards.first().ok_or(respond::SLOT_NOT_SERVED)?;
-                Ok(Some((shard, self.upstream.map().keyless_slot(shard), true)))
+        if let Some(full) = base.upstream.without_room_for_script(shard, request.raw.len()) {
+            // Its user may not have the right to EVAL.
+            base.park_for_shard(index, full, as_sent.unwrap_or(request));
+            return None;
+        }
+        census.take_census(base, index, resolved.spec, &request, false);
+        let logged = resolved.spec.is_logged();
+        let kind = if logged { WRITE_COMMAND } else { READ_COMMAND };
+        let track = if tracking::tracks_now(base, index) { flags::TRACK } else { 0 };
+        let flags = script_flags(base, keyless) | track;
+        let client = base.clients.get(index)?;
+        let raw = client.account.script_body(&request, rules_of_scripts(base).as_deref());
+        let sent = base.submit_for(index, resolved.index, kind, shard, slot, raw, flags);
+        if let Some(((reply, _), client)) = sent.zip(base.clients.get_mut(index)) {
+            client.script_reply = Some(reply);
+            if habit == Habit::Alone {
+                client.stall = Stall::Reply(reply);
             }
         }
-    }
-
-    /// The co-location rules that go with scripts, if there are any. Also with one
-    /// shard: a second one may come while a script is under way.
-    pub(crate) fn rules_of_scripts(&self) -> Option<String> {
-        let rules = &self.settings.colocation_rules;
-        (!rules.is_empty()).then(|| rules.describe())
-    }
-
-    /// Flags of a frame with a script. With one shard, a script may touch whatever it likes.
-    pub(crate) fn script_flags(&self, keyless: bool) -> u8 {
-        let own_slots = if self.upstream.map().has_several_shards() { flags::OWN_SLOTS } else { 0 };
-        own_slots | if keyless { flags::KEYLESS } else { 0 }
+        // A read leaves no script behind.
+        if let Some(sha) = brings.filter(|_| logged && sent.is_some()) {
+            self.note_place(shard, sha);
+        }
+        if !logged
+            && let Some((number, _)) = sent
+            && let Some(client) = base.clients.get_mut(index)
+        {
+            client.remember_read(None, number);
+        }
+        None
     }
 
     /// The command as its shard can execute it. `None`: the client waits, and then sends it again.
-    pub(crate) fn with_script(
+    pub(super) fn with_script(
         &mut self,
+        base: &mut Base,
+        habits: &Habits,
         index: ClientIndex,
         resolved: Resolved,
         request: RawRequest,
@@ -233,31 +196,31 @@ impl WorkerCore {
             "evalsha_ro" => (true, "EVAL_RO"),
             _ => return as_it_is(request),
         };
-        let client = self.clients.get(index)?;
+        let client = base.clients.get(index)?;
         let (in_multi, has_looked) = (client.transaction.is_some(), client.has_looked_for_script);
-        let Ok(place) = self.script_place(client.db, resolved, &request) else {
+        let Ok(place) = script_place(base, client.db, resolved, &request) else {
             return as_it_is(request);
         };
         let shard = place.map(|(shard, ..)| shard);
         if !by_sha {
             let body = request.arg(1);
             let sha = sha1::digest(body);
-            self.scripts.remember(sha, body);
+            self.remember(sha, body);
             return Some(WithScript { request, as_sent: None, brings: Some(sha) });
         }
         let Some(sha) = sha1::from_hex(request.arg(1)) else { return as_it_is(request) };
         // What happens to the cache before EXEC is not known yet, nor which shard runs a script that spans several.
         if !in_multi
-            && shard.is_some_and(|shard| self.scripts.places.contains(&(shard, sha)))
-            && !self.strays(sha)
+            && shard.is_some_and(|shard| self.places.contains(&(shard, sha)))
+            && !habits.strays(sha)
         {
             return as_it_is(request);
         }
-        if let Some(body) = self.scripts.bodies.get(&sha) {
+        if let Some(body) = self.bodies.get(&sha) {
             let (with_body, len) = (rewritten(&request, eval, body), body.len());
             if in_multi {
                 // No shard holds it back: the transaction may be discarded.
-                self.book_copy(index, len);
+                base.allowance.book_copy(&mut base.clients, index, len);
             }
             return Some(WithScript {
                 request: with_body?,
@@ -265,21 +228,27 @@ impl WorkerCore {
                 brings: Some(sha),
             });
         }
-        if has_looked || !self.look_up(index, shard, sha) {
+        if has_looked || !self.look_up(base, index, shard, sha) {
             return as_it_is(request);
         }
-        self.clients.park(index, request, Stall::Script);
+        base.clients.park(index, request, Stall::Script);
         None
     }
 
     /// Asks all shards that are up for a script; `false` if there is none to ask.
-    fn look_up(&mut self, index: ClientIndex, shard: Option<ShardIndex>, sha: Sha) -> bool {
-        let Some(client) = self.clients.get(index) else { return false };
-        let asked = self.upstream.map().shards_up();
+    fn look_up(
+        &mut self,
+        base: &mut Base,
+        index: ClientIndex,
+        shard: Option<ShardIndex>,
+        sha: Sha,
+    ) -> bool {
+        let Some(client) = base.clients.get(index) else { return false };
+        let asked = base.upstream.map().shards_up();
         if asked.is_empty() {
             return false;
         }
-        let lookup = self.scripts.lookups.insert(Lookup {
+        let lookup = self.lookups.insert(Lookup {
             client: index,
             generation: client.generation,
             sha,
@@ -292,10 +261,10 @@ impl WorkerCore {
         encode::command(&mut body, [b"SCRIPT".as_slice(), b"SHOW", name.as_bytes()].into_iter());
         let body = body.freeze();
         for shard in asked {
-            let slot = self.upstream.map().keyless_slot(shard);
+            let slot = base.upstream.map().keyless_slot(shard);
             let depends_on =
-                self.clients.get(index).map_or(Handle::NOWHERE, |client| client.last_write(shard));
-            self.upstream.submit(Draft {
+                base.clients.get(index).map_or(Handle::NOWHERE, |client| client.last_write(shard));
+            base.upstream.submit(Draft {
                 owner: Owner::Lookup { index: lookup },
                 kind: READ_COMMAND,
                 flags: flags::KEYLESS,
@@ -311,8 +280,8 @@ impl WorkerCore {
     }
 
     /// A shard has told whether it has a script.
-    pub(crate) fn lookup_answered(&mut self, index: u32, payload: &[u8]) {
-        let Some(lookup) = self.scripts.lookups.get_mut(index as usize) else { return };
+    pub(crate) fn lookup_answered(&mut self, base: &mut Base, index: u32, payload: &[u8]) {
+        let Some(lookup) = self.lookups.get_mut(index as usize) else { return };
         lookup.waiting -= 1;
         let last = lookup.waiting == 0;
         let (sha, shard) = (lookup.sha, lookup.shard);
@@ -320,10 +289,10 @@ impl WorkerCore {
         let was_over = std::mem::replace(&mut lookup.over, true);
         let body = bulk(payload).filter(|body| sha1::digest(body) == sha);
         if last {
-            self.scripts.lookups.remove(index as usize);
+            self.lookups.remove(index as usize);
         } else if body.is_none() && !was_over {
             // The others may have it.
-            self.scripts.lookups[index as usize].over = false;
+            self.lookups[index as usize].over = false;
         }
         if was_over {
             return;
@@ -331,30 +300,25 @@ impl WorkerCore {
         match body {
             // The shard answers, be it that it has no such script.
             Some(body) if weight(body) > BODIES_BYTES_MAX => {
-                shard.into_iter().for_each(|it| self.scripts.note_place(it, sha))
+                shard.into_iter().for_each(|it| self.note_place(it, sha))
             }
-            Some(body) => self.scripts.remember(sha, body),
+            Some(body) => self.remember(sha, body),
             // That is not remembered: the shard that has it may be away.
             None if last => {}
             None => return,
         }
-        if let Some(client) = self.clients.of_generation(client.0, client.1) {
+        if let Some(client) = base.clients.of_generation(client.0, client.1) {
             client.has_looked_for_script = true;
         }
-        self.clients.unstall(vec![client]);
+        base.clients.unstall(vec![client]);
     }
 
-    /// SCRIPT and FUNCTION.
-    pub(crate) fn handle_script_cache(
-        &mut self,
-        index: ClientIndex,
-        resolved: Resolved,
-        request: RawRequest,
-    ) {
-        match resolved.spec.name {
+    /// Follows SCRIPT LOAD and SCRIPT FLUSH.
+    pub(super) fn note_cache_command(&mut self, spec: &CommandSpec, request: &RawRequest) {
+        match spec.name {
             "script|load" => {
                 let body = request.arg(2);
-                self.scripts.remember(sha1::digest(body), body);
+                self.remember(sha1::digest(body), body);
             }
             // Wrong modes are refused by the shards.
             "script|flush"
@@ -362,18 +326,44 @@ impl WorkerCore {
                     || is_word(request.arg(2), "sync")
                     || is_word(request.arg(2), "async") =>
             {
-                self.scripts.clear();
+                self.clear();
             }
-            // In a transaction no function runs, and any one shard can answer.
-            "function|stats" => return self.route_spread(index, resolved, Spread::Kill, request),
             _ => {}
         }
-        match spread_of_cache(resolved.spec) {
-            Some(spread) => self.route_spread(index, resolved, spread, request),
-            // Every shard has the same.
-            None => self.route_data(index, resolved, request),
+    }
+}
+
+/// The shard and slot in which a script runs, and whether it names no key. `None`: its keys are on several shards.
+fn script_place(
+    base: &Base,
+    db: u16,
+    resolved: Resolved,
+    request: &RawRequest,
+) -> Result<Option<(ShardIndex, Slot, bool)>, &'static str> {
+    match base.route(db, resolved.spec, request) {
+        Route::One { shard, slot } => Ok(Some((shard, slot, false))),
+        Route::Many => Ok(None),
+        Route::Unserved => Err(respond::SLOT_NOT_SERVED),
+        // The first shard; it also words the errors of what cannot be understood.
+        Route::Keyless | Route::Invalid => {
+            let shards = base.upstream.map().serving_shards();
+            let shard = *shards.first().ok_or(respond::SLOT_NOT_SERVED)?;
+            Ok(Some((shard, base.upstream.map().keyless_slot(shard), true)))
         }
     }
+}
+
+/// The co-location rules that go with scripts, if there are any. Also with one
+/// shard: a second one may come while a script is under way.
+pub(super) fn rules_of_scripts(base: &Base) -> Option<String> {
+    let rules = &base.settings.colocation_rules;
+    (!rules.is_empty()).then(|| rules.describe())
+}
+
+/// Flags of a frame with a script. With one shard, a script may touch whatever it likes.
+pub(super) fn script_flags(base: &Base, keyless: bool) -> u8 {
+    let own_slots = if base.upstream.map().has_several_shards() { flags::OWN_SLOTS } else { 0 };
+    own_slots | if keyless { flags::KEYLESS } else { 0 }
 }
 
 /// How a subcommand of SCRIPT or FUNCTION goes to all shards, if it does.

@@ -3,7 +3,7 @@
 //! A shard that notes a request says so behind the answer, when nothing is known of the request here any more. So
 //! those that took as long as the slow log asks for are remembered for a moment.
 
-use crate::core::WorkerCore;
+use crate::core::base::Base;
 use crate::core::index::ShardIndex;
 use crate::core::stats::NO_COMMAND;
 use crate::core::upstream::{Draft, Handle, Kind, Owner, Request};
@@ -31,38 +31,38 @@ struct SlowRequest {
     name: Vec<u8>,
 }
 
-impl WorkerCore {
+impl SlowRequests {
     /// A request was answered.
     #[inline]
-    pub(in crate::core) fn note_if_slow(&mut self, tag: u64, request: &Request) {
-        let usec = self.now_us - request.received_us + CLOCK_US;
-        let limit = u64::try_from(self.settings.slowlog_log_slower_than);
+    pub(crate) fn note_if_slow(&mut self, base: &mut Base, tag: u64, request: &Request) {
+        let usec = base.now_us - request.received_us + CLOCK_US;
+        let limit = u64::try_from(base.settings.slowlog_log_slower_than);
         if limit.is_ok_and(|limit| usec >= limit) {
-            self.note_slow(tag, request);
+            self.note_slow(base, tag, request);
         }
     }
 
-    fn note_slow(&mut self, tag: u64, request: &Request) {
+    fn note_slow(&mut self, base: &mut Base, tag: u64, request: &Request) {
         let Some(asker) = request.owner.asker() else { return };
-        let Some(client) = self.clients.of_generation(asker.client, asker.generation) else {
+        let Some(client) = base.clients.of_generation(asker.client, asker.generation) else {
             return;
         };
         let name = client.labels.as_ref().map_or_default(|labels| labels.name.clone());
-        let SlowRequests(requests) = &mut self.slow;
+        let requests = &mut self.0;
         requests.truncate(REMEMBERED_MAX - 1);
         let (shard, slot, addr) = (request.shard, request.slot, client.addr);
         requests.push_front(SlowRequest { tag, shard, slot, addr, name });
     }
 
     /// A shard's slow log has the request: it is told whose it was.
-    pub(in crate::core) fn handle_slow(&mut self, tag: u64, entry: u64) {
-        let SlowRequests(requests) = &mut self.slow;
+    pub(crate) fn handle_slow(&mut self, base: &mut Base, tag: u64, entry: u64) {
+        let requests = &mut self.0;
         let at = requests.iter().position(|request| request.tag == tag);
         let Some(request) = at.and_then(|at| requests.remove(at)) else { return };
         let addr = request.addr.to_string();
         let mut body = BytesMut::new();
         SlowClient { entry, addr: addr.as_bytes(), name: &request.name }.encode(&mut body);
-        self.upstream.submit(Draft {
+        base.upstream.submit(Draft {
             owner: Owner::Nobody,
             kind: Kind::Read(ReadOp::NameSlow),
             flags: 0,

@@ -14,12 +14,14 @@
 //! - only the primary knows what a script has read, and names that ahead of the answer. An answer
 //!   that comes without, as a cached one does, is followed by the null invalidation.
 
+use super::PubSub;
 use super::pubsub::room;
-use super::redirect::Redirected;
+use super::redirect::{self, Redirected};
+use crate::core::base::Base;
 use crate::core::clients::Client;
 use crate::core::index::ClientIndex;
 use crate::core::upstream::{Asker, Kind, Request};
-use crate::core::{Action, Stats, WorkerCore, respond};
+use crate::core::{Action, Stats, respond};
 use bytes::{Buf, Bytes, BytesMut};
 use holdfast_platform::names::{Aging, PREFIX_STEPS_MAX, prefixes_of};
 use holdfast_proto::acl::split_caller;
@@ -104,7 +106,7 @@ pub(crate) struct TrackingTable {
     /// Of the keys.
     bytes: usize,
     /// For finding the prefixes of keys, since the last tick.
-    pub(crate) prefix_steps: usize,
+    prefix_steps: usize,
 }
 
 impl TrackingTable {
@@ -113,6 +115,10 @@ impl TrackingTable {
         stats.tracking_keys = self.keys.len();
         stats.tracking_items = self.items;
         stats.tracking_prefixes = self.prefixes.len();
+    }
+
+    pub(crate) fn tick(&mut self) {
+        self.prefix_steps = 0;
     }
 
     fn remember(&mut self, key: Bytes, reader: (ClientIndex, u32)) {
@@ -153,6 +159,245 @@ impl TrackingTable {
         self.items -= readers.len();
         Some((key, readers))
     }
+
+    /// The answer to a tracked read or script has been given to its client.
+    pub(crate) fn track_answer(
+        &mut self,
+        base: &mut Base,
+        asker: Asker,
+        request: &Request,
+        payload: &[u8],
+    ) {
+        let client = base.clients.get(asker.client);
+        if client.is_none_or(|it| it.tracking.is_none()) || is_tracked_by_primary(base, request) {
+            return;
+        }
+        // A blocking read goes through the log, where the primary remembers no keys for it.
+        let is_remembered = matches!(request.kind, Kind::Read(_))
+            && base.upstream.is_answered_by_primary(request.shard);
+        match keys_of(&request.body) {
+            Some(keys) if is_remembered => {
+                self.remember_keys(base, keys, asker.client, asker.generation);
+            }
+            // No client caches an error, such as BUSY.
+            None if payload.starts_with(b"-") => {}
+            _ => invalidate_read(base, asker, &request.body),
+        }
+    }
+
+    /// What a script or transaction has read, ahead of its answer. The frame begins with its tag.
+    pub(crate) fn handle_tracked(&mut self, base: &mut Base, mut body: Bytes) {
+        let (Ok(tag), Ok(keys)) = (body.try_get_u64_le(), invalidated_keys(body)) else {
+            return tracing::error!("a node sent malformed tracked keys");
+        };
+        let Some(Asker { client: index, generation, reply }) = base.upstream.note_tracked(tag)
+        else {
+            return;
+        };
+        let client = base.clients.of_generation(index, generation);
+        if let Some(client) = client.filter(|client| client.tracking.is_some()) {
+            client.tracked_reply = client.awaited_by_push(Some(reply), client.tracked_reply);
+            self.remember_keys(base, keys, index, generation);
+        }
+    }
+
+    fn remember_keys(
+        &mut self,
+        base: &mut Base,
+        keys: impl IntoIterator<Item = Bytes>,
+        index: ClientIndex,
+        generation: u32,
+    ) {
+        for key in keys {
+            self.remember(key, (index, generation));
+        }
+        while let Some((key, readers)) = self.take_surplus(base.config.client_bytes_max) {
+            for (reader, _) in readers {
+                invalidate(base, reader, std::slice::from_ref(&key), None);
+            }
+        }
+    }
+
+    /// Keys changed. The frame begins with the tag of the request that changed them, 0 for none.
+    pub(crate) fn handle_invalidate(&mut self, base: &mut Base, mut body: Bytes) {
+        if body.len() < 8 {
+            return tracing::error!("a node sent a malformed invalidation");
+        }
+        let writer = base.upstream.asker_of_tag(body.get_u64_le());
+        // Another client may have its place by now.
+        let writer = writer.filter(|asker| base.clients.is_connected(*asker));
+        let Ok(keys) = invalidated_keys(body) else {
+            return tracing::error!("a node sent a malformed invalidation");
+        };
+        if keys.is_empty() {
+            return self.flush_tracking(base);
+        }
+        // By prefix and not by client: those may be thousands, and what they hold counts only once it is their output.
+        let mut broadcasts: BTreeMap<Bytes, Vec<Bytes>> = BTreeMap::new();
+        for key in keys {
+            if self.prefix_steps > PREFIX_STEPS_MAX {
+                return self.flush_tracking(base);
+            }
+            for (prefix, _) in prefixes_of(&self.prefixes, &key, &mut self.prefix_steps) {
+                broadcasts.entry(prefix.clone()).or_default().push(key.clone());
+            }
+            let readers = self.take(&key);
+            for (reader, generation) in readers {
+                let reads = base.clients.of_generation(reader, generation);
+                if reads.is_some_and(|client| client.remembers_reads())
+                    && !is_own_write(base, reader, writer)
+                {
+                    invalidate(base, reader, std::slice::from_ref(&key), writer);
+                }
+            }
+        }
+        for (prefix, keys) in broadcasts {
+            for client in self.prefixes.get(&prefix).cloned().unwrap_or_default() {
+                if !is_own_write(base, client, writer) {
+                    invalidate(base, client, &keys, writer);
+                }
+            }
+        }
+    }
+
+    /// Some invalidations may have been missed: every tracking client forgets everything.
+    pub(crate) fn flush_tracking(&mut self, base: &mut Base) {
+        self.keys = Aging::default();
+        (self.items, self.bytes) = (0, 0);
+        for index in self.clients.clone() {
+            invalidate(base, index, &[], None);
+        }
+    }
+
+    /// RESET, CLIENT TRACKING OFF, or the client is gone.
+    pub(super) fn stop_tracking(
+        &mut self,
+        pubsub: &mut PubSub,
+        index: ClientIndex,
+        tracking: Option<Box<Tracking>>,
+    ) {
+        let Some(tracking) = tracking else { return };
+        self.clients.remove(&index);
+        for prefix in &tracking.prefixes {
+            self.remove_prefix(pubsub, index, prefix);
+        }
+    }
+
+    /// The client is gone. What one has read that only switches tracking off stays, as in Redis: it may switch it on again.
+    pub(crate) fn end_tracking(
+        &mut self,
+        pubsub: &mut PubSub,
+        index: ClientIndex,
+        tracking: Option<Box<Tracking>>,
+    ) {
+        let was_last = tracking.is_some() && self.clients.len() == 1;
+        self.stop_tracking(pubsub, index, tracking);
+        if was_last {
+            (self.keys, self.items, self.bytes) = Default::default();
+        }
+    }
+
+    fn remove_prefix(&mut self, pubsub: &mut PubSub, index: ClientIndex, prefix: &Bytes) {
+        if let Some(clients) = self.prefixes.get_mut(prefix) {
+            clients.remove(&index);
+            if clients.is_empty() {
+                self.prefixes.remove(prefix);
+            }
+        }
+        pubsub.remove(Topic::Prefix, prefix, index);
+    }
+
+    /// CLIENT TRACKING ON|OFF [REDIRECT id] [PREFIX prefix …] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]
+    ///
+    /// `vouched`: another worker has the client to which invalidations are redirected.
+    pub(super) fn set_tracking(
+        &mut self,
+        base: &mut Base,
+        pubsub: &mut PubSub,
+        index: ClientIndex,
+        request: &RawRequest,
+        vouched: bool,
+    ) -> Result<(), String> {
+        let options = tracking_options(request)?;
+        let redirect = options.redirect;
+        if redirect != 0 && !vouched && base.clients.by_id(redirect).is_none() {
+            return Err("ERR The client ID you want redirect to does not exist".to_owned());
+        }
+        match request.arg(2).to_ascii_lowercase().as_slice() {
+            b"off" => {
+                let old = base.clients.get_mut(index).and_then(|client| client.tracking.take());
+                self.stop_tracking(pubsub, index, old);
+                Ok(())
+            }
+            b"on" => self.start_tracking(base, pubsub, index, options),
+            _ => Err(respond::SYNTAX.to_owned()),
+        }
+    }
+
+    fn start_tracking(
+        &mut self,
+        base: &mut Base,
+        pubsub: &mut PubSub,
+        index: ClientIndex,
+        options: Options,
+    ) -> Result<(), String> {
+        let Some(client) = base.clients.get_mut(index) else { return Ok(()) };
+        let old = client.tracking.as_deref();
+        if !options.broadcast && !options.prefixes.is_empty() {
+            return Err("ERR PREFIX option requires BCAST mode to be enabled".to_owned());
+        }
+        if old.is_some_and(|old| (old.mode == Mode::Broadcast) != options.broadcast) {
+            return Err(SWITCH_BROADCAST.to_owned());
+        }
+        if options.broadcast && (options.opt_in || options.opt_out) {
+            return Err("ERR OPTIN and OPTOUT are not compatible with BCAST".to_owned());
+        }
+        if options.opt_in && options.opt_out {
+            return Err("ERR You can't specify both OPTIN mode and OPTOUT mode".to_owned());
+        }
+        let switches = old.is_some_and(|old| {
+            options.opt_in && old.mode == Mode::OptOut || options.opt_out && old.mode == Mode::OptIn
+        });
+        if switches {
+            return Err(SWITCH_OPT.to_owned());
+        }
+        let mut prefixes = old.map(|old| old.prefixes.clone()).unwrap_or_default();
+        check_prefixes(&prefixes, &options.prefixes)?;
+        let added = if options.broadcast && prefixes.is_empty() && options.prefixes.is_empty() {
+            vec![Bytes::new()]
+        } else {
+            options.prefixes
+        };
+        let (held, names) = (old.map_or(0, Tracking::held_bytes), added.iter().map(|it| &**it));
+        let _claim = pubsub.claim_room(held, Topic::Prefix, names).ok_or(room::NO_ROOM)?;
+        prefixes.extend(added.iter().cloned());
+        let mode = match (options.broadcast, options.opt_in, options.opt_out) {
+            (true, ..) => Mode::Broadcast,
+            (_, true, _) => Mode::OptIn,
+            (_, _, true) => Mode::OptOut,
+            _ => Mode::Default,
+        };
+        let generation = client.generation;
+        client.tracking = Some(Box::new(Tracking {
+            mode,
+            prefixes_bytes: prefixes.iter().map(|it| room::bytes_of(it)).sum(),
+            prefixes,
+            no_loop: options.no_loop,
+            told_before: None,
+            redirect: options.redirect,
+            broken: false,
+            caching: false,
+            caching_now: false,
+        }));
+        self.clients.insert(index);
+        for prefix in added {
+            pubsub.add(Topic::Prefix, &prefix, index, generation);
+            self.prefixes.entry(prefix).or_default().insert(index);
+        }
+        // Ahead of the client's next read on every link.
+        pubsub.register_changes(base);
+        Ok(())
+    }
 }
 
 impl Client {
@@ -185,316 +430,226 @@ impl Client {
     }
 }
 
-impl WorkerCore {
-    /// The flag of a read whose keys are to be remembered for the client.
-    pub(crate) fn tracking_flag(&self, index: ClientIndex, spec: &CommandSpec) -> u8 {
-        if spec.is_readonly() && self.tracks_now(index) { flags::TRACK } else { 0 }
-    }
+/// The flag of a read whose keys are to be remembered for the client.
+pub(super) fn tracking_flag(base: &Base, index: ClientIndex, spec: &CommandSpec) -> u8 {
+    if spec.is_readonly() && tracks_now(base, index) { flags::TRACK } else { 0 }
+}
 
-    /// Are the keys of the client's present command to be remembered?
-    pub(crate) fn tracks_now(&self, index: ClientIndex) -> bool {
-        let tracking = self.clients.get(index).and_then(|client| client.tracking.as_deref());
-        tracking.is_some_and(|tracking| match tracking.mode {
-            Mode::Default => true,
-            Mode::OptIn => tracking.caching_now,
-            Mode::OptOut => !tracking.caching_now,
-            Mode::Broadcast => false,
-        })
-    }
+/// Are the keys of the client's present command to be remembered?
+pub(super) fn tracks_now(base: &Base, index: ClientIndex) -> bool {
+    let tracking = base.clients.get(index).and_then(|client| client.tracking.as_deref());
+    tracking.is_some_and(|tracking| match tracking.mode {
+        Mode::Default => true,
+        Mode::OptIn => tracking.caching_now,
+        Mode::OptOut => !tracking.caching_now,
+        Mode::Broadcast => false,
+    })
+}
 
-    /// Whether the present primary has named the keys behind an answer. Nobody watches over those of a cached reply.
-    pub(crate) fn is_tracked_by_primary(&self, request: &Request) -> bool {
-        request.is_tracked && self.upstream.is_answered_by_primary(request.shard)
-    }
+/// Whether the present primary has named the keys behind an answer. Nobody watches over those of a cached reply.
+pub(crate) fn is_tracked_by_primary(base: &Base, request: &Request) -> bool {
+    request.is_tracked && base.upstream.is_answered_by_primary(request.shard)
+}
 
-    /// The answer to a tracked read or script has been given to its client.
-    pub(crate) fn track_answer(&mut self, asker: Asker, request: &Request, payload: &[u8]) {
-        let client = self.clients.get(asker.client);
-        if client.is_none_or(|it| it.tracking.is_none()) || self.is_tracked_by_primary(request) {
-            return;
-        }
-        // A blocking read goes through the log, where the primary remembers no keys for it.
-        let is_remembered = matches!(request.kind, Kind::Read(_))
-            && self.upstream.is_answered_by_primary(request.shard);
-        match keys_of(&request.body) {
-            Some(keys) if is_remembered => {
-                self.remember_keys(keys, asker.client, asker.generation);
-            }
-            // No client caches an error, such as BUSY.
-            None if payload.starts_with(b"-") => {}
-            _ => self.invalidate_read(asker, &request.body),
-        }
-    }
+/// Whether a reply may be older than what a broadcasting client has been told, if it did not come on the link and in the
+/// order of those invalidations.
+pub(crate) fn is_overtaken(base: &Base, Asker { client, reply, .. }: Asker) -> bool {
+    let tracking = base.clients.get(client).and_then(|client| client.tracking.as_deref());
+    let told = tracking.filter(|it| it.mode == Mode::Broadcast).and_then(|it| it.told_before);
+    told.is_some_and(|next| next.wrapping_sub(reply).cast_signed() > 0)
+}
 
-    /// What a script or transaction has read, ahead of its answer. The frame begins with its tag.
-    pub(crate) fn handle_tracked(&mut self, mut body: Bytes) {
-        let (Ok(tag), Ok(keys)) = (body.try_get_u64_le(), invalidated_keys(body)) else {
-            return tracing::error!("a node sent malformed tracked keys");
-        };
-        let Some(Asker { client: index, generation, reply }) = self.upstream.note_tracked(tag)
-        else {
-            return;
-        };
-        let client = self.clients.of_generation(index, generation);
-        if let Some(client) = client.filter(|client| client.tracking.is_some()) {
-            client.tracked_reply = client.awaited_by_push(Some(reply), client.tracked_reply);
-            self.remember_keys(keys, index, generation);
-        }
+/// A reply was made of keys read earlier: the client may not keep them.
+pub(super) fn invalidate_read(base: &mut Base, asker: Asker, raw: &Bytes) {
+    let Some(client) = base.clients.get(asker.client) else { return };
+    let Some(mut keys) = keys_of(raw) else {
+        return invalidate(base, asker.client, &[], Some(asker));
+    };
+    if let Some(tracking) = client.tracking.as_deref().filter(|it| it.mode == Mode::Broadcast) {
+        // Its prefixes do not overlap: only the last one before a key can be that key's.
+        let last = |key: &Bytes| tracking.prefixes.range::<Bytes, _>(..=key).next_back();
+        keys.retain(|key| last(key).is_some_and(|prefix| key.starts_with(prefix)));
     }
-
-    fn remember_keys(
-        &mut self,
-        keys: impl IntoIterator<Item = Bytes>,
-        index: ClientIndex,
-        generation: u32,
-    ) {
-        for key in keys {
-            self.tracking.remember(key, (index, generation));
-        }
-        while let Some((key, readers)) = self.tracking.take_surplus(self.config.client_bytes_max) {
-            for (reader, _) in readers {
-                self.invalidate(reader, std::slice::from_ref(&key), None);
-            }
-        }
+    if !keys.is_empty() {
+        invalidate(base, asker.client, &keys, Some(asker));
     }
+}
 
-    /// Whether a reply may be older than what a broadcasting client has been told, if it did not come on the link and in the
-    /// order of those invalidations.
-    pub(crate) fn is_overtaken(&self, Asker { client, reply, .. }: Asker) -> bool {
-        let tracking = self.clients.get(client).and_then(|client| client.tracking.as_deref());
-        let told = tracking.filter(|it| it.mode == Mode::Broadcast).and_then(|it| it.told_before);
-        told.is_some_and(|next| next.wrapping_sub(reply).cast_signed() > 0)
+/// The same for the command with which `raw` begins, if that reads; its length.
+pub(crate) fn invalidate_if_read(base: &mut Base, asker: Asker, raw: &Bytes) -> Option<usize> {
+    let mut args = SmallVec::<&[u8], 8>::new();
+    let len = parse_array(raw, &mut args).ok()?;
+    let (_, args) = split_caller(&args);
+    let spec = command::resolve(args.first()?, args.get(1).copied());
+    if spec.is_ok_and(|spec| spec.is_readonly() || super::is_script(spec)) {
+        invalidate_read(base, asker, &raw.slice(..len));
     }
+    Some(len)
+}
 
-    /// A reply was made of keys read earlier: the client may not keep them.
-    pub(crate) fn invalidate_read(&mut self, asker: Asker, raw: &Bytes) {
-        let Some(client) = self.clients.get(asker.client) else { return };
-        let Some(mut keys) = keys_of(raw) else {
-            return self.invalidate(asker.client, &[], Some(asker));
-        };
-        if let Some(tracking) = client.tracking.as_deref().filter(|it| it.mode == Mode::Broadcast) {
-            // Its prefixes do not overlap: only the last one before a key can be that key's.
-            let last = |key: &Bytes| tracking.prefixes.range::<Bytes, _>(..=key).next_back();
-            keys.retain(|key| last(key).is_some_and(|prefix| key.starts_with(prefix)));
-        }
-        if !keys.is_empty() {
-            self.invalidate(asker.client, &keys, Some(asker));
-        }
+/// The same for the commands of a transaction over shards. Which keys its scripts have read is not known here.
+pub(crate) fn invalidate_commands(base: &mut Base, asker: Asker, commands: &[Bytes]) {
+    let Some(client) = base.clients.get(asker.client) else { return };
+    if !client.remembers_reads() && !is_overtaken(base, asker) {
+        return;
     }
-
-    /// The same for the command with which `raw` begins, if that reads; its length.
-    pub(crate) fn invalidate_if_read(&mut self, asker: Asker, raw: &Bytes) -> Option<usize> {
+    for command in commands {
         let mut args = SmallVec::<&[u8], 8>::new();
-        let len = parse_array(raw, &mut args).ok()?;
-        let (_, args) = split_caller(&args);
-        let spec = command::resolve(args.first()?, args.get(1).copied());
-        if spec.is_ok_and(|spec| spec.is_readonly() || super::is_script(spec)) {
-            self.invalidate_read(asker, &raw.slice(..len));
+        let spec = parse_array(command, &mut args)
+            .ok()
+            .and_then(|_| command::lookup(split_caller(&args).1.first()?));
+        if spec.is_some_and(super::is_script) {
+            return invalidate(base, asker.client, &[], Some(asker));
         }
-        Some(len)
+        invalidate_if_read(base, asker, command);
     }
+}
 
-    /// The same for the commands of a transaction over shards. Which keys its scripts have read is not known here.
-    pub(crate) fn invalidate_commands(&mut self, asker: Asker, commands: &[Bytes]) {
-        let Some(client) = self.clients.get(asker.client) else { return };
-        if !client.remembers_reads() && !self.is_overtaken(asker) {
-            return;
-        }
-        for command in commands {
-            let mut args = SmallVec::<&[u8], 8>::new();
-            let spec = parse_array(command, &mut args)
-                .ok()
-                .and_then(|_| command::lookup(split_caller(&args).1.first()?));
-            if spec.is_some_and(super::is_script) {
-                return self.invalidate(asker.client, &[], Some(asker));
-            }
-            self.invalidate_if_read(asker, command);
-        }
+/// The same for a transaction; `body` is the record's.
+pub(super) fn invalidate_exec_reads(base: &mut Base, index: ClientIndex, reply: u32, body: &Bytes) {
+    let Some(client) = base.clients.get(index) else { return };
+    let asker = Asker { client: index, generation: client.generation, reply };
+    if !client.remembers_reads() && !is_overtaken(base, asker) {
+        return;
     }
-
-    /// The same for a transaction; `body` is the record's.
-    pub(crate) fn invalidate_exec_reads(&mut self, index: ClientIndex, reply: u32, body: &Bytes) {
-        let Some(client) = self.clients.get(index) else { return };
-        let asker = Asker { client: index, generation: client.generation, reply };
-        if !client.remembers_reads() && !self.is_overtaken(asker) {
-            return;
-        }
-        let Some(watches) = body.first_chunk::<2>() else { return };
-        let mut at = 2 + 12 * usize::from(u16::from_le_bytes(*watches)) + 4;
-        while at < body.len()
-            && let Some(len) = self.invalidate_if_read(asker, &body.slice(at..))
-        {
-            at += len;
-        }
+    let Some(watches) = body.first_chunk::<2>() else { return };
+    let mut at = 2 + 12 * usize::from(u16::from_le_bytes(*watches)) + 4;
+    while at < body.len()
+        && let Some(len) = invalidate_if_read(base, asker, &body.slice(at..))
+    {
+        at += len;
     }
+}
 
-    /// Keys changed. The frame begins with the tag of the request that changed them, 0 for none.
-    pub(crate) fn handle_invalidate(&mut self, mut body: Bytes) {
-        if body.len() < 8 {
-            return tracing::error!("a node sent a malformed invalidation");
-        }
-        let writer = self.upstream.asker_of_tag(body.get_u64_le());
-        // Another client may have its place by now.
-        let writer = writer.filter(|asker| self.clients.is_connected(*asker));
-        let Ok(keys) = invalidated_keys(body) else {
-            return tracing::error!("a node sent a malformed invalidation");
-        };
-        if keys.is_empty() {
-            return self.flush_tracking();
-        }
-        // By prefix and not by client: those may be thousands, and what they hold counts only once it is their output.
-        let mut broadcasts: BTreeMap<Bytes, Vec<Bytes>> = BTreeMap::new();
-        for key in keys {
-            let TrackingTable { prefixes, prefix_steps, .. } = &mut self.tracking;
-            if *prefix_steps > PREFIX_STEPS_MAX {
-                return self.flush_tracking();
-            }
-            for (prefix, _) in prefixes_of(prefixes, &key, prefix_steps) {
-                broadcasts.entry(prefix.clone()).or_default().push(key.clone());
-            }
-            let readers = self.tracking.take(&key);
-            for (reader, generation) in readers {
-                let reads = self.clients.of_generation(reader, generation);
-                if reads.is_some_and(|client| client.remembers_reads())
-                    && !self.is_own_write(reader, writer)
-                {
-                    self.invalidate(reader, std::slice::from_ref(&key), writer);
-                }
-            }
-        }
-        for (prefix, keys) in broadcasts {
-            for client in self.tracking.prefixes.get(&prefix).cloned().unwrap_or_default() {
-                if !self.is_own_write(client, writer) {
-                    self.invalidate(client, &keys, writer);
-                }
-            }
-        }
+/// The client made the change itself and does not want to be told (NOLOOP).
+fn is_own_write(base: &Base, index: ClientIndex, writer: Option<Asker>) -> bool {
+    let tracking = base.clients.get(index).and_then(|client| client.tracking.as_deref());
+    writer.is_some_and(|asker| asker.client == index)
+        && tracking.is_some_and(|tracking| tracking.no_loop)
+}
+
+/// Tells a client (or the one it named) to forget keys; all of them if `keys` is empty. Who
+/// changed them itself (`writer`) is told after the reply to its command.
+fn invalidate(base: &mut Base, index: ClientIndex, keys: &[Bytes], writer: Option<Asker>) {
+    let Some(client) = base.clients.get_mut(index) else { return };
+    let next_reply = client.next_reply();
+    let Some(tracking) = client.tracking.as_deref_mut() else { return };
+    if writer.is_none_or(|asker| asker.client != index) {
+        tracking.told_before = Some(next_reply);
     }
-
-    /// The client made the change itself and does not want to be told (NOLOOP).
-    fn is_own_write(&self, index: ClientIndex, writer: Option<Asker>) -> bool {
-        let tracking = self.clients.get(index).and_then(|client| client.tracking.as_deref());
-        writer.is_some_and(|asker| asker.client == index)
-            && tracking.is_some_and(|tracking| tracking.no_loop)
+    let target = tracking.redirect;
+    let is_broken = tracking.broken;
+    if target == 0 {
+        return tell_to_forget(base, index, false, keys, writer);
     }
-
-    /// Some invalidations may have been missed: every tracking client forgets everything.
-    pub(crate) fn flush_tracking(&mut self) {
-        self.tracking.keys = Aging::default();
-        (self.tracking.items, self.tracking.bytes) = (0, 0);
-        for index in self.tracking.clients.clone() {
-            self.invalidate(index, &[], None);
-        }
+    if let Some(target) = base.clients.by_id(target) {
+        return tell_to_forget(base, target, true, keys, writer);
     }
-
-    /// Tells a client (or the one it named) to forget keys; all of them if `keys` is empty. Who
-    /// changed them itself (`writer`) is told after the reply to its command.
-    fn invalidate(&mut self, index: ClientIndex, keys: &[Bytes], writer: Option<Asker>) {
-        let Some(client) = self.clients.get_mut(index) else { return };
-        let next_reply = client.next_reply();
-        let Some(tracking) = client.tracking.as_deref_mut() else { return };
-        if writer.is_none_or(|asker| asker.client != index) {
-            tracking.told_before = Some(next_reply);
-        }
-        let target = tracking.redirect;
-        let is_broken = tracking.broken;
-        if target == 0 {
-            return self.tell_to_forget(index, false, keys, writer);
-        }
-        if let Some(target) = self.clients.by_id(target) {
-            return self.tell_to_forget(target, true, keys, writer);
-        }
-        // Whether or not it leads to anything, a link's turn has to end in time.
-        self.clients.pushes += 1;
-        if !self.is_of_other_worker(target) || is_broken {
-            return self.redirection_broke(index);
-        }
-        let Some(source) = self.clients.get(index).map(|client| client.id) else { return };
-        self.clients.pushes += (PUSHES_PER_REDIRECT + keys.len()) as u64;
-        let forget = Redirected::Forget { source, target, keys: keys.to_vec() };
-        self.actions.push(Action::Redirect(forget));
+    // Whether or not it leads to anything, a link's turn has to end in time.
+    base.clients.pushes += 1;
+    if !redirect::is_of_other_worker(base, target) || is_broken {
+        return redirection_broke(base, index);
     }
+    let Some(source) = base.clients.get(index).map(|client| client.id) else { return };
+    base.clients.pushes += (PUSHES_PER_REDIRECT + keys.len()) as u64;
+    let forget = Redirected::Forget { source, target, keys: keys.to_vec() };
+    base.actions.push(Action::Redirect(forget));
+}
 
-    /// The client to which a client's invalidations go is gone.
-    pub(crate) fn redirection_broke(&mut self, index: ClientIndex) {
-        let Some(client) = self.clients.get_mut(index) else { return };
-        let Some(tracking) = &mut client.tracking else { return };
-        let known = std::mem::replace(&mut tracking.broken, true);
-        let target = tracking.redirect;
-        if client.resp3 && !known {
-            let mut out = BytesMut::new();
-            encode::push(&mut out, 2, true);
-            encode::bulk(&mut out, b"tracking-redir-broken");
-            encode::integer(&mut out, target as i64);
-            client.push(&out);
-            self.clients.mark(index);
-        }
-    }
-
-    /// Tells a client to forget keys, which another one has read if it was redirected.
-    pub(crate) fn tell_to_forget(
-        &mut self,
-        target: ClientIndex,
-        redirected: bool,
-        keys: &[Bytes],
-        writer: Option<Asker>,
-    ) {
+/// The client to which a client's invalidations go is gone.
+pub(super) fn redirection_broke(base: &mut Base, index: ClientIndex) {
+    let Some(client) = base.clients.get_mut(index) else { return };
+    let Some(tracking) = &mut client.tracking else { return };
+    let known = std::mem::replace(&mut tracking.broken, true);
+    let target = tracking.redirect;
+    if client.resp3 && !known {
         let mut out = BytesMut::new();
-        let Some(client) = self.clients.get_mut(target).filter(|client| !client.cut) else {
-            return;
-        };
-        if client.resp3 {
-            encode::push(&mut out, 2, true);
-            encode::bulk(&mut out, b"invalidate");
-        } else if redirected && client.is_subscriber() {
-            encode::array(&mut out, 3);
-            encode::bulk(&mut out, b"message");
-            encode::bulk(&mut out, INVALIDATE_CHANNEL);
-        } else {
-            self.clients.pushes += 1;
-            return;
-        }
-        if keys.is_empty() {
-            encode::null_array(&mut out, client.resp3);
-        } else {
-            encode::array(&mut out, keys.len());
-            keys.iter().for_each(|key| encode::bulk(&mut out, key));
-        }
-        let own = writer.filter(|asker| asker.client == target).map(|asker| asker.reply);
-        let backlog = match client.awaited_by_push(own, client.tracked_reply) {
-            Some(reply) => client.push_after(reply, &out),
-            None => client.push(&out),
-        };
-        self.clients.pushed(target, backlog);
+        encode::push(&mut out, 2, true);
+        encode::bulk(&mut out, b"tracking-redir-broken");
+        encode::integer(&mut out, target as i64);
+        client.push(&out);
+        base.clients.mark(index);
     }
+}
 
-    /// RESET, CLIENT TRACKING OFF, or the client is gone.
-    pub(crate) fn stop_tracking(&mut self, index: ClientIndex, tracking: Option<Box<Tracking>>) {
-        let Some(tracking) = tracking else { return };
-        self.tracking.clients.remove(&index);
-        for prefix in &tracking.prefixes {
-            self.remove_prefix(index, prefix);
-        }
+/// Tells a client to forget keys, which another one has read if it was redirected.
+pub(super) fn tell_to_forget(
+    base: &mut Base,
+    target: ClientIndex,
+    redirected: bool,
+    keys: &[Bytes],
+    writer: Option<Asker>,
+) {
+    let mut out = BytesMut::new();
+    let Some(client) = base.clients.get_mut(target).filter(|client| !client.cut) else {
+        return;
+    };
+    if client.resp3 {
+        encode::push(&mut out, 2, true);
+        encode::bulk(&mut out, b"invalidate");
+    } else if redirected && client.is_subscriber() {
+        encode::array(&mut out, 3);
+        encode::bulk(&mut out, b"message");
+        encode::bulk(&mut out, INVALIDATE_CHANNEL);
+    } else {
+        base.clients.pushes += 1;
+        return;
     }
-
-    /// The client is gone. What one has read that only switches tracking off stays, as in Redis: it may switch it on again.
-    pub(crate) fn end_tracking(&mut self, index: ClientIndex, tracking: Option<Box<Tracking>>) {
-        let was_last = tracking.is_some() && self.tracking.clients.len() == 1;
-        self.stop_tracking(index, tracking);
-        if was_last {
-            (self.tracking.keys, self.tracking.items, self.tracking.bytes) = Default::default();
-        }
+    if keys.is_empty() {
+        encode::null_array(&mut out, client.resp3);
+    } else {
+        encode::array(&mut out, keys.len());
+        keys.iter().for_each(|key| encode::bulk(&mut out, key));
     }
+    let own = writer.filter(|asker| asker.client == target).map(|asker| asker.reply);
+    let backlog = match client.awaited_by_push(own, client.tracked_reply) {
+        Some(reply) => client.push_after(reply, &out),
+        None => client.push(&out),
+    };
+    base.clients.pushed(target, backlog);
+}
 
-    fn remove_prefix(&mut self, index: ClientIndex, prefix: &Bytes) {
-        if let Some(clients) = self.tracking.prefixes.get_mut(prefix) {
-            clients.remove(&index);
-            if clients.is_empty() {
-                self.tracking.prefixes.remove(prefix);
+/// The client that CLIENT TRACKING wants to be told, if another worker has to say whether it is
+/// there.
+pub(super) fn redirect_elsewhere(base: &Base, request: &RawRequest) -> Option<u64> {
+    let is = |at: usize, word: &str| {
+        request.len() > at && request.arg(at).eq_ignore_ascii_case(word.as_bytes())
+    };
+    if !is(0, "client") || !is(1, "tracking") || !is(2, "on") {
+        return None;
+    }
+    let target = tracking_options(request).ok()?.redirect;
+    let elsewhere = target != 0 && redirect::is_of_other_worker(base, target);
+    elsewhere.then_some(target)
+}
+
+fn tracking_options(request: &RawRequest) -> Result<Options, String> {
+    let syntax = || respond::SYNTAX.to_owned();
+    let mut options = Options::default();
+    let mut args = request.iter().skip(3);
+    while let Some(arg) = args.next() {
+        match arg.to_ascii_lowercase().as_slice() {
+            b"bcast" => options.broadcast = true,
+            b"optin" => options.opt_in = true,
+            b"optout" => options.opt_out = true,
+            b"noloop" => options.no_loop = true,
+            b"prefix" => {
+                let prefix = args.next().ok_or_else(syntax)?;
+                options.prefixes.push(Bytes::copy_from_slice(prefix));
             }
+            b"redirect" => {
+                let id = args.next().ok_or_else(syntax)?;
+                if options.redirect != 0 {
+                    let text = "ERR A client can only redirect to a single other client";
+                    return Err(text.to_owned());
+                }
+                options.redirect =
+                    super::local::number(id).ok_or_else(|| respond::NOT_AN_INTEGER.to_owned())?;
+            }
+            _ => return Err(syntax()),
         }
-        self.pubsub.remove(Topic::Prefix, prefix, index);
     }
+    Ok(options)
 }
 
 /// The keys of a read, copied out of the buffer that it came in.
@@ -529,146 +684,6 @@ struct Options {
     prefixes: Vec<Bytes>,
 }
 
-/// CLIENT TRACKING ON|OFF [REDIRECT id] [PREFIX prefix …] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]
-pub(crate) fn tracking(
-    core: &mut WorkerCore,
-    index: ClientIndex,
-    request: &RawRequest,
-    out: &mut BytesMut,
-) {
-    match core.set_tracking(index, request, false) {
-        Ok(()) => encode::ok(out),
-        Err(text) => encode::error(out, &text),
-    }
-}
-
-impl WorkerCore {
-    /// `vouched`: another worker has the client to which invalidations are redirected.
-    pub(crate) fn set_tracking(
-        &mut self,
-        index: ClientIndex,
-        request: &RawRequest,
-        vouched: bool,
-    ) -> Result<(), String> {
-        let options = self.tracking_options(request)?;
-        let redirect = options.redirect;
-        if redirect != 0 && !vouched && self.clients.by_id(redirect).is_none() {
-            return Err("ERR The client ID you want redirect to does not exist".to_owned());
-        }
-        match request.arg(2).to_ascii_lowercase().as_slice() {
-            b"off" => {
-                let old = self.clients.get_mut(index).and_then(|client| client.tracking.take());
-                self.stop_tracking(index, old);
-                Ok(())
-            }
-            b"on" => self.start_tracking(index, options),
-            _ => Err(respond::SYNTAX.to_owned()),
-        }
-    }
-
-    /// The client that CLIENT TRACKING wants to be told, if another worker has to say whether it is
-    /// there.
-    pub(crate) fn redirect_elsewhere(&self, request: &RawRequest) -> Option<u64> {
-        let is = |at: usize, word: &str| {
-            request.len() > at && request.arg(at).eq_ignore_ascii_case(word.as_bytes())
-        };
-        if !is(0, "client") || !is(1, "tracking") || !is(2, "on") {
-            return None;
-        }
-        let target = self.tracking_options(request).ok()?.redirect;
-        let elsewhere = target != 0 && self.is_of_other_worker(target);
-        elsewhere.then_some(target)
-    }
-
-    fn tracking_options(&self, request: &RawRequest) -> Result<Options, String> {
-        let syntax = || respond::SYNTAX.to_owned();
-        let mut options = Options::default();
-        let mut args = request.iter().skip(3);
-        while let Some(arg) = args.next() {
-            match arg.to_ascii_lowercase().as_slice() {
-                b"bcast" => options.broadcast = true,
-                b"optin" => options.opt_in = true,
-                b"optout" => options.opt_out = true,
-                b"noloop" => options.no_loop = true,
-                b"prefix" => {
-                    let prefix = args.next().ok_or_else(syntax)?;
-                    options.prefixes.push(Bytes::copy_from_slice(prefix));
-                }
-                b"redirect" => {
-                    let id = args.next().ok_or_else(syntax)?;
-                    if options.redirect != 0 {
-                        let text = "ERR A client can only redirect to a single other client";
-                        return Err(text.to_owned());
-                    }
-                    options.redirect = super::local::number(id)
-                        .ok_or_else(|| respond::NOT_AN_INTEGER.to_owned())?;
-                }
-                _ => return Err(syntax()),
-            }
-        }
-        Ok(options)
-    }
-
-    fn start_tracking(&mut self, index: ClientIndex, options: Options) -> Result<(), String> {
-        let Some(client) = self.clients.get_mut(index) else { return Ok(()) };
-        let old = client.tracking.as_deref();
-        if !options.broadcast && !options.prefixes.is_empty() {
-            return Err("ERR PREFIX option requires BCAST mode to be enabled".to_owned());
-        }
-        if old.is_some_and(|old| (old.mode == Mode::Broadcast) != options.broadcast) {
-            return Err(SWITCH_BROADCAST.to_owned());
-        }
-        if options.broadcast && (options.opt_in || options.opt_out) {
-            return Err("ERR OPTIN and OPTOUT are not compatible with BCAST".to_owned());
-        }
-        if options.opt_in && options.opt_out {
-            return Err("ERR You can't specify both OPTIN mode and OPTOUT mode".to_owned());
-        }
-        let switches = old.is_some_and(|old| {
-            options.opt_in && old.mode == Mode::OptOut || options.opt_out && old.mode == Mode::OptIn
-        });
-        if switches {
-            return Err(SWITCH_OPT.to_owned());
-        }
-        let mut prefixes = old.map(|old| old.prefixes.clone()).unwrap_or_default();
-        check_prefixes(&prefixes, &options.prefixes)?;
-        let added = if options.broadcast && prefixes.is_empty() && options.prefixes.is_empty() {
-            vec![Bytes::new()]
-        } else {
-            options.prefixes
-        };
-        let (held, names) = (old.map_or(0, Tracking::held_bytes), added.iter().map(|it| &**it));
-        let _claim = self.pubsub.claim_room(held, Topic::Prefix, names).ok_or(room::NO_ROOM)?;
-        prefixes.extend(added.iter().cloned());
-        let mode = match (options.broadcast, options.opt_in, options.opt_out) {
-            (true, ..) => Mode::Broadcast,
-            (_, true, _) => Mode::OptIn,
-            (_, _, true) => Mode::OptOut,
-            _ => Mode::Default,
-        };
-        let generation = client.generation;
-        client.tracking = Some(Box::new(Tracking {
-            mode,
-            prefixes_bytes: prefixes.iter().map(|it| room::bytes_of(it)).sum(),
-            prefixes,
-            no_loop: options.no_loop,
-            told_before: None,
-            redirect: options.redirect,
-            broken: false,
-            caching: false,
-            caching_now: false,
-        }));
-        self.tracking.clients.insert(index);
-        for prefix in added {
-            self.pubsub.add(Topic::Prefix, &prefix, index, generation);
-            self.tracking.prefixes.entry(prefix).or_default().insert(index);
-        }
-        // Ahead of the client's next read on every link.
-        self.register_changes();
-        Ok(())
-    }
-}
-
 fn check_prefixes(old: &BTreeSet<Bytes>, new: &[Bytes]) -> Result<(), String> {
     let bytes: usize = old.iter().chain(new).map(Bytes::len).sum();
     if old.len() + new.len() > PREFIXES_MAX || bytes > PREFIXES_BYTES_MAX {
@@ -696,12 +711,12 @@ fn check_prefixes(old: &BTreeSet<Bytes>, new: &[Bytes]) -> Result<(), String> {
 
 /// CLIENT CACHING YES|NO
 pub(crate) fn caching(
-    core: &mut WorkerCore,
+    base: &mut Base,
     index: ClientIndex,
     request: &RawRequest,
     out: &mut BytesMut,
 ) {
-    let tracking = core.clients.get_mut(index).and_then(|client| client.tracking.as_deref_mut());
+    let tracking = base.clients.get_mut(index).and_then(|client| client.tracking.as_deref_mut());
     let Some(tracking) = tracking else {
         return encode::error(
             out,
@@ -725,13 +740,13 @@ pub(crate) fn caching(
 }
 
 /// CLIENT GETREDIR
-pub(crate) fn redirection(core: &WorkerCore, index: ClientIndex, out: &mut BytesMut) {
-    encode::integer(out, core.clients.get(index).map_or(-1, Client::redirection));
+pub(crate) fn redirection(base: &Base, index: ClientIndex, out: &mut BytesMut) {
+    encode::integer(out, base.clients.get(index).map_or(-1, Client::redirection));
 }
 
 /// CLIENT TRACKINGINFO
-pub(crate) fn tracking_info(core: &WorkerCore, index: ClientIndex, out: &mut BytesMut) {
-    let Some(client) = core.clients.get(index) else { return };
+pub(crate) fn tracking_info(base: &Base, index: ClientIndex, out: &mut BytesMut) {
+    let Some(client) = base.clients.get(index) else { return };
     let resp3 = client.resp3;
     let tracking = client.tracking.as_deref();
     let mut words: Vec<&str> = Vec::new();
@@ -764,4 +779,11 @@ pub(crate) fn tracking_info(core: &WorkerCore, index: ClientIndex, out: &mut Byt
     let prefixes = tracking.map(|tracking| &tracking.prefixes);
     encode::array(out, prefixes.map_or(0, BTreeSet::len));
     prefixes.into_iter().flatten().for_each(|prefix| encode::bulk(out, prefix));
+}
+
+#[cfg(test)]
+impl TrackingTable {
+    pub(crate) fn set_prefix_steps(&mut self, steps: usize) {
+        self.prefix_steps = steps;
+    }
 }

@@ -3,9 +3,10 @@
 //! Once sent they are not dropped with their client, since shards would differ. So few are under way, and the
 //! others wait where they end with their clients. Reads for all shards do so too while the copies of those under way are many bytes.
 
+use crate::core::BACKLOG_US;
+use crate::core::base::Base;
 use crate::core::clients::Stall;
 use crate::core::index::ClientIndex;
-use crate::core::{BACKLOG_US, WorkerCore};
 use holdfast_proto::resp::RawRequest;
 use std::collections::VecDeque;
 
@@ -63,55 +64,58 @@ impl Turns {
     pub(super) fn begin(&mut self, turn: Turn) {
         self.load.add(turn);
     }
-}
 
-impl WorkerCore {
-    pub(super) fn wait_for_turn(&mut self, index: ClientIndex, request: RawRequest, turn: Turn) {
-        self.clients.park(index, request, Stall::Turn);
-        let Some(client) = self.clients.get_mut(index) else { return };
-        client.held_since_us.get_or_insert(self.now_us);
-        let waiter = Waiter { client: (index, client.generation), turn, since_us: self.now_us };
-        self.scatters.turns.waiting.push_back(waiter);
+    pub(super) fn wait_for_turn(
+        &mut self,
+        base: &mut Base,
+        index: ClientIndex,
+        request: RawRequest,
+        turn: Turn,
+    ) {
+        base.clients.park(index, request, Stall::Turn);
+        let Some(client) = base.clients.get_mut(index) else { return };
+        client.held_since_us.get_or_insert(base.now_us);
+        let waiter = Waiter { client: (index, client.generation), turn, since_us: base.now_us };
+        self.waiting.push_back(waiter);
     }
 
     /// After its client was answered: the last that may go on is the first to do so.
-    pub(super) fn end_turn(&mut self, turn: Turn) {
-        let load = &mut self.scatters.turns.load;
+    pub(super) fn end_turn(&mut self, base: &mut Base, turn: Turn) {
+        let load = &mut self.load;
         load.writes -= usize::from(turn.is_write);
         load.bytes -= turn.bytes;
-        self.offer_turns();
+        self.offer_turns(base);
     }
 
     /// To no more than can take one: the others would lose their places.
-    fn offer_turns(&mut self) {
-        let turns = &mut self.scatters.turns;
-        let (mut load, mut next) = (turns.load, Vec::new());
+    fn offer_turns(&mut self, base: &mut Base) {
+        let (mut load, mut next) = (self.load, Vec::new());
         while let Some(Waiter { client, turn, .. }) =
-            turns.waiting.pop_front_if(|waiter| load.admits(waiter.turn))
+            self.waiting.pop_front_if(|waiter| load.admits(waiter.turn))
         {
-            if self.clients.of_generation(client.0, client.1).is_some() {
+            if base.clients.of_generation(client.0, client.1).is_some() {
                 load.add(turn);
                 next.push(client);
             }
         }
         next.reverse();
-        self.clients.unstall(next);
+        base.clients.unstall(next);
     }
 
     /// Once a second, so that none waits beyond its deadline, or for one that has not taken its turn.
-    pub(crate) fn review_turns(&mut self) {
-        for waiter in std::mem::take(&mut self.scatters.turns.waiting) {
+    pub(crate) fn review_turns(&mut self, base: &mut Base) {
+        for waiter in std::mem::take(&mut self.waiting) {
             let Waiter { client: (index, generation), since_us, .. } = waiter;
-            let Some(client) = self.clients.of_generation(index, generation) else { continue };
-            if self.now_us >= since_us + WAITED_US {
-                client.backlog_until_us = self.now_us + BACKLOG_US;
+            let Some(client) = base.clients.of_generation(index, generation) else { continue };
+            if base.now_us >= since_us + WAITED_US {
+                client.backlog_until_us = base.now_us + BACKLOG_US;
             }
-            if self.upstream.map().serving_shards().iter().any(|it| self.is_overdue(index, *it)) {
-                self.clients.unstall(vec![(index, generation)]);
+            if base.upstream.map().serving_shards().iter().any(|it| base.is_overdue(index, *it)) {
+                base.clients.unstall(vec![(index, generation)]);
             } else {
-                self.scatters.turns.waiting.push_back(waiter);
+                self.waiting.push_back(waiter);
             }
         }
-        self.offer_turns();
+        self.offer_turns(base);
     }
 }

@@ -2,17 +2,16 @@
 //! check before each command, and the log of what was refused.
 
 use super::Resolved;
-use super::local::Handler;
+use super::local::{Handler, describe_client};
+use crate::core::base::Base;
 use crate::core::index::ClientIndex;
-use crate::core::{WorkerCore, respond};
+use crate::core::respond;
 use bytes::Bytes;
 use holdfast_proto::acl::{self, Caller, Denied, User};
 use holdfast_proto::command::{self, CommandSpec};
-use holdfast_proto::frame::UnblockReason;
-use holdfast_proto::frame::push;
-use holdfast_proto::internal;
+use holdfast_proto::frame::{UnblockReason, push};
 use holdfast_proto::resp::{RawRequest, parse_array};
-use holdfast_proto::{text, v1};
+use holdfast_proto::{internal, text, v1};
 use smallvec::SmallVec;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -176,6 +175,8 @@ pub(crate) struct Users {
     /// What the accounts were made from.
     source: Arc<v1::Topology>,
     parsed: ParsedUsers,
+    /// By ACL GENPASS, so that none comes twice.
+    passwords_generated: u64,
 }
 
 impl Users {
@@ -188,6 +189,7 @@ impl Users {
             internal: Arc::new(Account::new(internal::USER, internal)),
             source: Arc::default(),
             parsed,
+            passwords_generated: 0,
         }
     }
 
@@ -213,7 +215,7 @@ impl Users {
     }
 
     /// Takes over what the metadata says; false when it is nothing new.
-    fn update(&mut self, topology: &Arc<v1::Topology>) -> bool {
+    pub(crate) fn update(&mut self, topology: &Arc<v1::Topology>) -> bool {
         let former_source = std::mem::replace(&mut self.source, Arc::clone(topology));
         let none = v1::ClusterSpec::default();
         let [before, spec] = [&former_source, topology].map(|it| it.spec.as_ref().unwrap_or(&none));
@@ -229,6 +231,99 @@ impl Users {
             self.accounts.insert(name.clone(), account);
         }
         true
+    }
+
+    /// Drops the parsed rules that no worker's user has any more.
+    pub(crate) fn forget_unused(&self) {
+        self.parsed.forget_unused();
+    }
+
+    /// Gives a client the new rules of its user. False: it is to be disconnected.
+    pub(crate) fn recheck_client(
+        &self,
+        base: &mut Base,
+        index: ClientIndex,
+        recheck: &mut Recheck,
+    ) -> bool {
+        let Recheck { budget, keeps_channels } = recheck;
+        let mut pay = |steps| budget.pay(steps);
+        let Some(client) = base.clients.get_mut(index) else { return true };
+        let mut listens = |account: &Account| {
+            let keeps = || account.user.keeps_channels_of(&client.account.user);
+            !client.is_subscriber()
+                || *keeps_channels.entry(account.name.clone()).or_insert_with(keeps)
+                || client.listens_within(&account.user, &mut pay)
+        };
+        let account = self.get(&client.account.name).filter(|account| listens(account));
+        let Some(account) = account else { return false };
+        if std::mem::replace(&mut client.account, account.clone()).may_lose_to(account) {
+            client.transaction.iter_mut().for_each(|it| it.needs_recheck = true);
+            end_forbidden_wait(base, index, &mut pay);
+        }
+        true
+    }
+
+    /// May clients run commands without AUTH?
+    pub(crate) fn is_open(&self) -> bool {
+        let user = &self.default_user().user;
+        user.enabled && user.nopass
+    }
+
+    /// Makes a client this user if the password is right. `command` is what the client called it.
+    pub(super) fn authenticate(
+        &self,
+        base: &mut Base,
+        refusals: &mut RefusalLog,
+        index: ClientIndex,
+        command: &[u8],
+        name: &[u8],
+        password: &[u8],
+    ) -> bool {
+        let name = text::of(name);
+        let account = self.get(&name);
+        let account = account.filter(|a| a.user.enabled && a.user.accepts(password)).cloned();
+        let Some(account) = account else {
+            base.stats.auth_failures += 1;
+            refusals.log_refusal(base, index, "auth", command.to_vec(), name.into_owned());
+            return false;
+        };
+        base.clients.set_authenticated(index, true);
+        if let Some(client) = base.clients.get_mut(index) {
+            client.account = account;
+        }
+        true
+    }
+
+    /// A password of so many bits in hexadecimal, four to a digit, rounded up. The cluster's secret
+    /// makes it unguessable, the session's id and a count make it unique.
+    pub(super) fn generate_password(&mut self, base: &Base, bits: usize) -> String {
+        let digits = bits.div_ceil(4);
+        let mut password = String::new();
+        while password.len() < digits {
+            self.passwords_generated += 1;
+            let mut input = base.config.secret.to_vec();
+            input.extend_from_slice(b"acl genpass");
+            input.extend_from_slice(&base.upstream.worker().0.to_le_bytes());
+            input.extend_from_slice(&self.passwords_generated.to_le_bytes());
+            input.extend_from_slice(&base.unix_us.to_le_bytes());
+            input.extend_from_slice(&base.now_us.to_le_bytes());
+            password.push_str(&acl::hash(&input));
+        }
+        password.truncate(digits);
+        password
+    }
+}
+
+/// What the checks of all clients share after one change of the users.
+pub(crate) struct Recheck {
+    budget: Budget,
+    /// By user: whether it may still listen to all that it could before.
+    keeps_channels: BTreeMap<String, bool>,
+}
+
+impl Default for Recheck {
+    fn default() -> Self {
+        Self { budget: Budget { max: RECHECK_STEPS_MAX, used: 0 }, keeps_channels: BTreeMap::new() }
     }
 }
 
@@ -248,7 +343,7 @@ pub(crate) struct Refusal {
 /// What was refused lately, newest first.
 #[derive(Default)]
 pub(crate) struct RefusalLog {
-    pub(crate) entries: VecDeque<Refusal>,
+    entries: VecDeque<Refusal>,
     next_id: u64,
     bytes: usize,
 }
@@ -266,6 +361,10 @@ impl Refusal {
 const LOG_GROUPING_ENTRIES: usize = 10;
 
 impl RefusalLog {
+    pub(crate) fn entries(&self) -> &VecDeque<Refusal> {
+        &self.entries
+    }
+
     pub(crate) fn clear(&mut self) {
         (self.entries, self.bytes) = (VecDeque::new(), 0);
     }
@@ -305,132 +404,11 @@ impl RefusalLog {
             self.bytes -= oldest.bytes();
         }
     }
-}
-
-impl WorkerCore {
-    /// Takes over the users of newer metadata. Connections of deleted users are closed, and those that
-    /// are subscribed to what they may not hear any more; the others go on under the new rules.
-    pub(crate) fn take_users(&mut self) {
-        if self.users.update(&self.topology) {
-            self.recheck_clients();
-        }
-        // Also if nothing is new: dismissed clients hold theirs until they are closed.
-        self.users.parsed.forget_unused();
-    }
-
-    fn recheck_clients(&mut self) {
-        let indexes: Vec<ClientIndex> = self.clients.iter().map(|(index, _)| index).collect();
-        let mut budget = Budget { max: RECHECK_STEPS_MAX, used: 0 };
-        let mut pay = |steps| budget.pay(steps);
-        let mut keeps_channels = BTreeMap::new();
-        for index in indexes {
-            let Some(client) = self.clients.get_mut(index) else { continue };
-            let mut listens = |account: &Account| {
-                let keeps = || account.user.keeps_channels_of(&client.account.user);
-                !client.is_subscriber()
-                    || *keeps_channels.entry(account.name.clone()).or_insert_with(keeps)
-                    || client.listens_within(&account.user, &mut pay)
-            };
-            match self.users.get(&client.account.name).filter(|account| listens(account)) {
-                Some(account) => {
-                    if std::mem::replace(&mut client.account, account.clone()).may_lose_to(account)
-                    {
-                        client.transaction.iter_mut().for_each(|it| it.needs_recheck = true);
-                        self.end_forbidden_wait(index, &mut pay);
-                    }
-                }
-                None => {
-                    self.dismiss(index);
-                    self.clients.mark(index);
-                }
-            }
-        }
-    }
-
-    /// Ends a blocked command that its user may not run any more, as if its time were up: an element that is on its way still arrives.
-    fn end_forbidden_wait(&mut self, index: ClientIndex, pay: &mut impl FnMut(usize) -> bool) {
-        let Some(client) = self.clients.get(index) else { return };
-        let Some(handle) = client.blocked else {
-            return;
-        };
-        let Some(body) = self.upstream.body_of(handle) else { return };
-        let mut args = SmallVec::new();
-        let spec = parse_array(&body, &mut args).ok().and_then(|_| command::lookup(args.first()?));
-        let is_forbidden = |spec| client.account.user.check_paying(spec, &args, pay).is_err();
-        if spec.is_some_and(is_forbidden) {
-            self.upstream.unblock_now_or_when_blocked(handle, UnblockReason::Released);
-        }
-    }
-
-    /// May clients run commands without AUTH?
-    pub(crate) fn is_open(&self) -> bool {
-        let user = &self.users.default_user().user;
-        user.enabled && user.nopass
-    }
-
-    /// Makes a client this user if the password is right. `command` is what the client called it.
-    pub(crate) fn authenticate(
-        &mut self,
-        index: ClientIndex,
-        command: &[u8],
-        name: &[u8],
-        password: &[u8],
-    ) -> bool {
-        let name = text::of(name);
-        let account = self.users.get(&name);
-        let account = account.filter(|a| a.user.enabled && a.user.accepts(password)).cloned();
-        let Some(account) = account else {
-            self.stats.auth_failures += 1;
-            self.log_refusal(index, "auth", command.to_vec(), name.into_owned());
-            return false;
-        };
-        self.clients.set_authenticated(index, true);
-        if let Some(client) = self.clients.get_mut(index) {
-            client.account = account;
-        }
-        true
-    }
-
-    /// Refuses a command that the client's user may not run; true when it did.
-    pub(crate) fn refuse_unpermitted(
-        &mut self,
-        index: ClientIndex,
-        resolved: Resolved,
-        request: &RawRequest,
-    ) -> bool {
-        let Some(client) = self.clients.get(index) else { return true };
-        if client.account.unrestricted {
-            return false;
-        }
-        let account = client.account.clone();
-        let args: SmallVec<&[u8], 16> = request.iter().collect();
-        let Err(text) = self.check_permission(index, &account, resolved.spec, &args) else {
-            return false;
-        };
-        self.reject(index, resolved.index, &text);
-        true
-    }
-
-    /// The error text, if the user may not; it is logged and counted.
-    fn check_permission(
-        &mut self,
-        index: ClientIndex,
-        account: &Account,
-        spec: &'static CommandSpec,
-        args: &[&[u8]],
-    ) -> Result<(), String> {
-        let (found, steps) = account.check(spec, args);
-        self.book_local_work(index, steps);
-        let Err(denied) = found else {
-            return account.user.check_sort(spec, args).map_err(str::to_owned);
-        };
-        self.note_denial(index, account, spec, args, denied);
-        Err(format!("NOPERM {}", denied.text(&account.name, spec)))
-    }
 
     /// Logs and counts what the user may not do.
     fn note_denial(
         &mut self,
+        base: &mut Base,
         index: ClientIndex,
         account: &Account,
         spec: &'static CommandSpec,
@@ -439,80 +417,58 @@ impl WorkerCore {
     ) {
         let object = match denied {
             Denied::Command => {
-                self.stats.denied_commands += 1;
+                base.stats.denied_commands += 1;
                 spec.name.as_bytes().to_vec()
             }
             Denied::Key(at) => {
-                self.stats.denied_keys += 1;
+                base.stats.denied_keys += 1;
                 args[at as usize].to_vec()
             }
             Denied::Channel(at) => {
-                self.stats.denied_channels += 1;
+                base.stats.denied_channels += 1;
                 args[at as usize].to_vec()
             }
         };
-        self.log_refusal(index, denied.reason(), object, account.name.clone());
-    }
-
-    /// Checks a command again that was queued since MULTI, for its user has changed meanwhile: the error that
-    /// takes the place of its reply. That means nothing if `budget` is spent.
-    pub(super) fn refusal_in_exec(
-        &mut self,
-        index: ClientIndex,
-        request: &RawRequest,
-        budget: &mut Budget,
-    ) -> Option<Bytes> {
-        let account = self.clients.get(index)?.account.clone();
-        let args: SmallVec<&[u8], 16> = request.iter().collect();
-        let sub = args.get(1).copied();
-        let spec = command::resolve(args[0], sub).ok()?;
-        let Err(denied) = account.user.check_paying(spec, &args, &mut |steps| budget.pay(steps))
-        else {
-            let error = account.user.check_sort(spec, &args).err();
-            return error.map(respond::error_bytes);
-        };
-        if budget.pay(REFUSAL_STEPS) {
-            self.note_denial(index, &account, spec, &args, denied);
-        }
-        let reason = match denied {
-            Denied::Command => "no permission to execute the command or subcommand",
-            Denied::Key(_) => "no permission to touch the specified keys",
-            Denied::Channel(_) => "no permission to access one of the channels used as arguments",
-        };
-        let text = "NOPERM ACLs rules changed between the moment the transaction was accumulated and \
-                    the EXEC call. This command is no longer allowed for the following reason: ";
-        Some(respond::error_bytes(&format!("{text}{reason}")))
+        self.log_refusal(base, index, denied.reason(), object, account.name.clone());
     }
 
     /// A client's script was refused something; its shard tells before it answers.
-    pub(crate) fn handle_denied(&mut self, tag: u64, object: push::Denied, name: &[u8]) {
-        let Some(asker) = self.upstream.asker_of_tag(tag) else { return };
-        let client = self.clients.of_generation(asker.client, asker.generation);
+    pub(crate) fn handle_denied(
+        &mut self,
+        base: &mut Base,
+        tag: u64,
+        object: push::Denied,
+        name: &[u8],
+    ) {
+        let Some(asker) = base.upstream.asker_of_tag(tag) else { return };
+        let client = base.clients.of_generation(asker.client, asker.generation);
         let Some(user) = client.map(|client| client.account.name.clone()) else { return };
         let (reason, count) = match object {
-            push::Denied::Command => ("command", &mut self.stats.denied_commands),
-            push::Denied::Key => ("key", &mut self.stats.denied_keys),
-            push::Denied::Channel => ("channel", &mut self.stats.denied_channels),
+            push::Denied::Command => ("command", &mut base.stats.denied_commands),
+            push::Denied::Key => ("key", &mut base.stats.denied_keys),
+            push::Denied::Channel => ("channel", &mut base.stats.denied_channels),
         };
         *count += 1;
-        self.log_refusal_in("lua", asker.client, reason, name.to_vec(), user);
+        self.log_refusal_in(base, "lua", asker.client, reason, name.to_vec(), user);
     }
 
     fn log_refusal(
         &mut self,
+        base: &Base,
         index: ClientIndex,
         reason: &'static str,
         object: Vec<u8>,
         user: String,
     ) {
-        let client = self.clients.get(index);
+        let client = base.clients.get(index);
         let in_multi = client.is_some_and(|client| client.transaction.is_some());
         let context = if in_multi { "multi" } else { "toplevel" };
-        self.log_refusal_in(context, index, reason, object, user);
+        self.log_refusal_in(base, context, index, reason, object, user);
     }
 
     fn log_refusal_in(
         &mut self,
+        base: &Base,
         context: &'static str,
         index: ClientIndex,
         reason: &'static str,
@@ -531,31 +487,96 @@ impl WorkerCore {
             context,
             object,
             user,
-            client: self.describe_client(index).trim_end().to_owned(),
-            created_us: self.unix_us,
-            updated_us: self.unix_us,
+            client: describe_client(base, index).trim_end().to_owned(),
+            created_us: base.unix_us,
+            updated_us: base.unix_us,
         };
-        self.refusals.add(refusal, self.settings.acllog_max_len);
+        self.add(refusal, base.settings.acllog_max_len);
     }
+}
 
-    /// A password of so many bits in hexadecimal, four to a digit, rounded up. The cluster's secret
-    /// makes it unguessable, the session's id and a count make it unique.
-    pub(crate) fn generate_password(&mut self, bits: usize) -> String {
-        let digits = bits.div_ceil(4);
-        let mut password = String::new();
-        while password.len() < digits {
-            self.passwords_generated += 1;
-            let mut input = self.config.secret.to_vec();
-            input.extend_from_slice(b"acl genpass");
-            input.extend_from_slice(&self.upstream.worker().0.to_le_bytes());
-            input.extend_from_slice(&self.passwords_generated.to_le_bytes());
-            input.extend_from_slice(&self.unix_us.to_le_bytes());
-            input.extend_from_slice(&self.now_us.to_le_bytes());
-            password.push_str(&acl::hash(&input));
-        }
-        password.truncate(digits);
-        password
+/// Ends a blocked command that its user may not run any more, as if its time were up: an element that is on its way still arrives.
+fn end_forbidden_wait(base: &mut Base, index: ClientIndex, pay: &mut impl FnMut(usize) -> bool) {
+    let Some(client) = base.clients.get(index) else { return };
+    let Some(handle) = client.blocked else {
+        return;
+    };
+    let Some(body) = base.upstream.body_of(handle) else { return };
+    let mut args = SmallVec::new();
+    let spec = parse_array(&body, &mut args).ok().and_then(|_| command::lookup(args.first()?));
+    let is_forbidden = |spec| client.account.user.check_paying(spec, &args, pay).is_err();
+    if spec.is_some_and(is_forbidden) {
+        base.upstream.unblock_now_or_when_blocked(handle, UnblockReason::Released);
     }
+}
+
+/// Refuses a command that the client's user may not run; true when it did.
+pub(super) fn refuse_unpermitted(
+    base: &mut Base,
+    refusals: &mut RefusalLog,
+    index: ClientIndex,
+    resolved: Resolved,
+    request: &RawRequest,
+) -> bool {
+    let Some(client) = base.clients.get(index) else { return true };
+    if client.account.unrestricted {
+        return false;
+    }
+    let account = client.account.clone();
+    let args: SmallVec<&[u8], 16> = request.iter().collect();
+    let Err(text) = check_permission(base, refusals, index, &account, resolved.spec, &args) else {
+        return false;
+    };
+    base.reject(index, resolved.index, &text);
+    true
+}
+
+/// The error text, if the user may not; it is logged and counted.
+fn check_permission(
+    base: &mut Base,
+    refusals: &mut RefusalLog,
+    index: ClientIndex,
+    account: &Account,
+    spec: &'static CommandSpec,
+    args: &[&[u8]],
+) -> Result<(), String> {
+    let (found, steps) = account.check(spec, args);
+    base.allowance.book_local_work(&mut base.clients, index, steps);
+    let Err(denied) = found else {
+        return account.user.check_sort(spec, args).map_err(str::to_owned);
+    };
+    refusals.note_denial(base, index, account, spec, args, denied);
+    Err(format!("NOPERM {}", denied.text(&account.name, spec)))
+}
+
+/// Checks a command again that was queued since MULTI, for its user has changed meanwhile: the error that
+/// takes the place of its reply. That means nothing if `budget` is spent.
+pub(super) fn refusal_in_exec(
+    base: &mut Base,
+    refusals: &mut RefusalLog,
+    index: ClientIndex,
+    request: &RawRequest,
+    budget: &mut Budget,
+) -> Option<Bytes> {
+    let account = base.clients.get(index)?.account.clone();
+    let args: SmallVec<&[u8], 16> = request.iter().collect();
+    let sub = args.get(1).copied();
+    let spec = command::resolve(args[0], sub).ok()?;
+    let Err(denied) = account.user.check_paying(spec, &args, &mut |steps| budget.pay(steps)) else {
+        let error = account.user.check_sort(spec, &args).err();
+        return error.map(respond::error_bytes);
+    };
+    if budget.pay(REFUSAL_STEPS) {
+        refusals.note_denial(base, index, &account, spec, &args, denied);
+    }
+    let reason = match denied {
+        Denied::Command => "no permission to execute the command or subcommand",
+        Denied::Key(_) => "no permission to touch the specified keys",
+        Denied::Channel(_) => "no permission to access one of the channels used as arguments",
+    };
+    let text = "NOPERM ACLs rules changed between the moment the transaction was accumulated and \
+                the EXEC call. This command is no longer allowed for the following reason: ";
+    Some(respond::error_bytes(&format!("{text}{reason}")))
 }
 
 #[cfg(test)]

@@ -2,12 +2,13 @@
 //! compares when it applies the record. So no node keeps state for a connection, and a transaction
 //! survives a failover like any other write.
 
-use super::Resolved;
+use super::{Resolved, transaction};
+use crate::core::base::Base;
 use crate::core::clients::{Client, ReplyMode, Stall};
 use crate::core::index::ClientIndex;
+use crate::core::respond;
 use crate::core::stats::NO_COMMAND;
 use crate::core::upstream::{Kind, Request};
-use crate::core::{WorkerCore, respond};
 use bytes::{Buf, Bytes, BytesMut};
 use holdfast_proto::frame::{ReadOp, Watch};
 use holdfast_proto::resp::{Args, RawRequest, encode, parse_array};
@@ -26,98 +27,96 @@ pub(crate) enum Unguarded {
     Beyond,
 }
 
-impl WorkerCore {
-    pub(crate) fn handle_watch(
-        &mut self,
-        index: ClientIndex,
-        resolved: Resolved,
-        request: RawRequest,
-    ) {
-        let Some(client) = self.clients.get_mut(index) else { return };
-        if client.transaction.is_some() {
-            return self.refuse_nested(index, "watch", respond::WATCH_INSIDE_MULTI);
-        }
-        if request.len() > WATCHES_MAX {
-            self.lose_watches(index, Unguarded::Beyond);
-            return self.reject(index, resolved.index, TOO_MANY);
-        }
-        let watched = self.clients.get(index).and_then(|client| client.watches.as_deref());
-        // The earlier ones may only be forgotten, on a connection of a pool. To refuse this one would leave them there for good.
-        if watched.is_some_and(|it| it.versions.len() + request.len() > WATCHES_MAX) {
-            self.lose_watches(index, Unguarded::Beyond);
-        }
-        let (db, rules, map) =
-            (self.db_of(index), &self.settings.colocation_rules, self.upstream.map());
-        let slot = rules.slot_of(db, request.arg(1));
-        let Some(shard) = map.shard_of(slot) else {
-            self.lose_watches(index, Unguarded::Lost);
-            return self.reject(index, resolved.index, respond::SLOT_NOT_SERVED);
-        };
-        let is_here = |key: &&[u8]| map.shard_of(rules.slot_of(db, key)) == Some(shard);
-        let (keys, others): (Vec<_>, Vec<_>) = request.iter().skip(1).partition(is_here);
-        // One shard after the other: the command comes again with the other keys, and only the last time has a reply.
-        let rest = (!others.is_empty()).then(|| array(&[&[request.arg(0)], &others[..]].concat()));
-        let rest = rest.and_then(|raw| Some(RawRequest { args: Args::parse(&raw).ok()?, raw }));
-        let Some(client) = self.clients.get_mut(index) else { return };
-        let (mode, mut command) = (client.reply_mode, resolved.index);
-        if rest.is_some() {
-            (client.reply_mode, command) = (ReplyMode::Off, NO_COMMAND);
-        }
-        let kind = Kind::Read(ReadOp::WatchVersions);
-        let sent = self.submit_for(index, command, kind, shard, slot, array(&keys), 0);
-        let Some(client) = self.clients.get_mut(index) else { return };
-        client.reply_mode = mode;
-        // EXEC must have the versions when it leaves.
-        match (sent, rest) {
-            (Some((reply, _)), Some(rest)) => self.clients.park(index, rest, Stall::Reply(reply)),
-            (Some((reply, _)), None) => client.stall = Stall::Reply(reply),
-            (None, rest) => {
-                client.lose_watches(Unguarded::Lost);
-                if rest.is_some() {
-                    self.reply_error(index, respond::SHARD_DOWN);
-                }
+pub(super) fn handle_watch(
+    base: &mut Base,
+    index: ClientIndex,
+    resolved: Resolved,
+    request: RawRequest,
+) {
+    let Some(client) = base.clients.get_mut(index) else { return };
+    if client.transaction.is_some() {
+        return transaction::refuse_nested(base, index, "watch", respond::WATCH_INSIDE_MULTI);
+    }
+    if request.len() > WATCHES_MAX {
+        lose_watches(base, index, Unguarded::Beyond);
+        return base.reject(index, resolved.index, TOO_MANY);
+    }
+    let watched = base.clients.get(index).and_then(|client| client.watches.as_deref());
+    // The earlier ones may only be forgotten, on a connection of a pool. To refuse this one would leave them there for good.
+    if watched.is_some_and(|it| it.versions.len() + request.len() > WATCHES_MAX) {
+        lose_watches(base, index, Unguarded::Beyond);
+    }
+    let (db, rules, map) =
+        (base.db_of(index), &base.settings.colocation_rules, base.upstream.map());
+    let slot = rules.slot_of(db, request.arg(1));
+    let Some(shard) = map.shard_of(slot) else {
+        lose_watches(base, index, Unguarded::Lost);
+        return base.reject(index, resolved.index, respond::SLOT_NOT_SERVED);
+    };
+    let is_here = |key: &&[u8]| map.shard_of(rules.slot_of(db, key)) == Some(shard);
+    let (keys, others): (Vec<_>, Vec<_>) = request.iter().skip(1).partition(is_here);
+    // One shard after the other: the command comes again with the other keys, and only the last time has a reply.
+    let rest = (!others.is_empty()).then(|| array(&[&[request.arg(0)], &others[..]].concat()));
+    let rest = rest.and_then(|raw| Some(RawRequest { args: Args::parse(&raw).ok()?, raw }));
+    let Some(client) = base.clients.get_mut(index) else { return };
+    let (mode, mut command) = (client.reply_mode, resolved.index);
+    if rest.is_some() {
+        (client.reply_mode, command) = (ReplyMode::Off, NO_COMMAND);
+    }
+    let kind = Kind::Read(ReadOp::WatchVersions);
+    let sent = base.submit_for(index, command, kind, shard, slot, array(&keys), 0);
+    let Some(client) = base.clients.get_mut(index) else { return };
+    client.reply_mode = mode;
+    // EXEC must have the versions when it leaves.
+    match (sent, rest) {
+        (Some((reply, _)), Some(rest)) => base.clients.park(index, rest, Stall::Reply(reply)),
+        (Some((reply, _)), None) => client.stall = Stall::Reply(reply),
+        (None, rest) => {
+            client.lose_watches(Unguarded::Lost);
+            if rest.is_some() {
+                base.reply_error(index, respond::SHARD_DOWN);
             }
         }
     }
+}
 
-    /// A client that pipelines may not look at the reply to its WATCH, which in Redis does not fail.
-    pub(crate) fn lose_watches(&mut self, index: ClientIndex, why: Unguarded) {
-        if let Some(client) = self.clients.get_mut(index) {
-            client.lose_watches(why);
-        }
+/// A client that pipelines may not look at the reply to its WATCH, which in Redis does not fail.
+pub(crate) fn lose_watches(base: &mut Base, index: ClientIndex, why: Unguarded) {
+    if let Some(client) = base.clients.get_mut(index) {
+        client.lose_watches(why);
     }
+}
 
-    /// The versions that WATCH asked for.
-    pub(crate) fn take_watches(
-        &mut self,
-        index: ClientIndex,
-        request: &Request,
-        mut payload: &[u8],
-    ) {
-        let Request { shard, db, .. } = *request;
-        if let Some(client) = self.clients.get_mut(index) {
-            let watches = client.watches.get_or_insert_default();
-            let mut keys = smallvec::SmallVec::new();
-            let slots = parse_array(&request.body, &mut keys).map_or(&[][..], |_| &keys).iter();
-            let mut slots = slots.map(|key| self.settings.colocation_rules.slot_of(db, key));
-            if slots.all(|slot| *watches.slots.entry(slot).or_insert(shard) == shard) {
-                while payload.len() >= 12 {
-                    let (index, version) = (payload.get_u32_le(), payload.get_u64_le());
-                    watches.add(shard, Watch { index, version });
-                }
-            } else {
-                client.lose_watches(Unguarded::Lost);
+/// The versions that WATCH asked for.
+pub(crate) fn take_watches(
+    base: &mut Base,
+    index: ClientIndex,
+    request: &Request,
+    mut payload: &[u8],
+) {
+    let Request { shard, db, .. } = *request;
+    if let Some(client) = base.clients.get_mut(index) {
+        let watches = client.watches.get_or_insert_default();
+        let mut keys = smallvec::SmallVec::new();
+        let slots = parse_array(&request.body, &mut keys).map_or(&[][..], |_| &keys).iter();
+        let mut slots = slots.map(|key| base.settings.colocation_rules.slot_of(db, key));
+        if slots.all(|slot| *watches.slots.entry(slot).or_insert(shard) == shard) {
+            while payload.len() >= 12 {
+                let (index, version) = (payload.get_u32_le(), payload.get_u64_le());
+                watches.add(shard, Watch { index, version });
             }
+        } else {
+            client.lose_watches(Unguarded::Lost);
         }
-        self.clients.weigh(index);
     }
+    base.clients.weigh(index);
+}
 
-    pub(crate) fn handle_unwatch(&mut self, index: ClientIndex) {
-        if let Some(client) = self.clients.get_mut(index) {
-            client.forget_watches();
-        }
-        self.reply_with(index, encode::ok);
+pub(super) fn handle_unwatch(base: &mut Base, index: ClientIndex) {
+    if let Some(client) = base.clients.get_mut(index) {
+        client.forget_watches();
     }
+    base.reply_with(index, encode::ok);
 }
 
 fn array(words: &[&[u8]]) -> Bytes {

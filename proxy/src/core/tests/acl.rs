@@ -417,7 +417,8 @@ fn the_log_keeps_the_beginning_of_long_names() {
     let long = "#".repeat(100_000);
     ask(&mut world, joe, &format!("AUTH joe x\nGET {long}\nAUTH {long} x"));
     assert_eq!(ask(&mut world, admin, "ACL LOG").matches('#').count(), 2 * 4096);
-    let held = world.core.refusals.entries.iter().map(|e| e.object.capacity() + e.user.capacity());
+    let held =
+        world.core.refusals.entries().iter().map(|e| e.object.capacity() + e.user.capacity());
     assert!(held.sum::<usize>() < 3 * 4096);
 }
 
@@ -435,13 +436,13 @@ fn long_words_are_refused_before_they_become_text() {
 #[test]
 fn the_log_is_bounded_in_bytes_however_many_entries_it_may_have() {
     let mut world = World::new(1);
-    world.core.settings.acllog_max_len = 1_000_000;
+    world.core.base.settings.acllog_max_len = 1_000_000;
     for number in 0..1200 {
         let client = world.client();
         ask(&mut world, client, &format!("AUTH {number:04000} x"));
         world.core.client_gone(client, world.now());
     }
-    assert!((800..1100).contains(&world.core.refusals.entries.len()));
+    assert!((800..1100).contains(&world.core.refusals.entries().len()));
 }
 
 #[test]

@@ -127,7 +127,7 @@ fn a_wait_of_which_a_former_primary_tells_is_sent_to_the_next_one() {
     world.disconnect(1);
     world.send(client, "BLPOP q 0");
     let sent = world.received_one(0);
-    let mut topology = (*world.core.topology).clone();
+    let mut topology = (*world.core.base.topology).clone();
     topology.version += 1;
     (topology.shards[0].term, topology.shards[0].primary_node) = (2, 2);
     world.core.topology(Arc::new(topology), world.now());

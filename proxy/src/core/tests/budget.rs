@@ -163,7 +163,7 @@ fn long_answers_to_questions_in_a_transaction_count_as_they_come() {
     for asked in &world.received(0)[..10] {
         world.reply(0, asked, &answer);
     }
-    let (_, client) = world.core.clients.iter().next().unwrap();
+    let (_, client) = world.core.base.clients.iter().next().unwrap();
     assert!(client.transaction.as_ref().unwrap().len_bytes() > 10 * answer.len());
 }
 
@@ -240,7 +240,7 @@ fn a_split_write_that_is_dropped_with_its_client_leaves_nothing_behind() {
     world.core.client_gone(client, world.now());
     world.answer(0, parts[0].tag(), AnswerStatus::Busy, b"");
     world.reply(1, &parts[1], ":1\r\n");
-    assert!(world.core.scatters.slab.is_empty());
+    assert!(world.core.scatters.is_empty());
 }
 
 #[test]
@@ -283,7 +283,7 @@ fn reads_of_several_shards_that_were_put_off_end_with_their_client() {
         }
         world.pass(100, &[0, 1, 2]);
         assert!(world.received(0).is_empty() && world.received(1).is_empty(), "{command}");
-        assert!(world.core.scatters.slab.is_empty());
+        assert!(world.core.scatters.is_empty());
     }
 }
 
@@ -346,7 +346,7 @@ fn local_commands_whose_replies_are_dropped_take_turns_with_others() {
 fn many_clients_share_an_allowance_for_costly_local_commands() {
     for costly in ["LATENCY HISTOGRAM x\n", "INFO latencystats\n"] {
         let mut world = World::new(1);
-        (0..200).for_each(|command| world.core.stats.count_answer(command, 1000, b"+OK"));
+        (0..200).for_each(|command| world.core.base.stats.count_answer(command, 1000, b"+OK"));
         let clients = [(); 95].map(|()| world.client());
         clients.iter().for_each(|client| world.send(*client, &costly.repeat(50)));
         let at_once = world.core.stats().commands;
@@ -365,7 +365,11 @@ fn many_clients_share_an_allowance_for_costly_local_commands() {
         clients.iter().for_each(|client| world.core.client_gone(*client, world.now()));
         for _ in 0..300 {
             let client = world.client();
-            world.core.book_local_work(client.index, 2_000_000);
+            world.core.base.allowance.book_local_work(
+                &mut world.core.base.clients,
+                client.index,
+                2_000_000,
+            );
             world.core.client_gone(client, world.now());
         }
         world.pass(1000, &[0, 1, 2]);
@@ -452,7 +456,11 @@ fn records_that_bring_no_requests_take_turns() {
 fn the_records_of_a_long_value_are_free() {
     let mut world = World::new(1);
     let (others, client) = (world.client(), world.client());
-    world.core.book_local_work(others.index, usize::MAX / 2);
+    world.core.base.allowance.book_local_work(
+        &mut world.core.base.clients,
+        others.index,
+        usize::MAX / 2,
+    );
     world.core.client_data(
         client,
         "*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$9000000\r\n".into(),
@@ -487,7 +495,7 @@ fn a_worker_may_use_what_the_others_do_not() {
     let shared = crate::core::Excess::default();
     let mut worlds = [(); 4].map(|()| {
         let mut world = World::new(1);
-        world.core.clients.budget.limit(1 << 20, 4, shared.clone());
+        world.core.base.clients.budget.limit(1 << 20, 4, shared.clone());
         world
     });
     let stays = worlds.each_mut().map(|world| {
@@ -508,7 +516,11 @@ fn a_worker_may_use_what_the_others_do_not() {
 fn who_never_waits_for_the_allowance_does_not_keep_the_queue_from_it() {
     let mut world = World::new(1);
     let (others, client) = (world.client(), world.client());
-    world.core.book_local_work(others.index, usize::MAX / 2);
+    world.core.base.allowance.book_local_work(
+        &mut world.core.base.clients,
+        others.index,
+        usize::MAX / 2,
+    );
     world.send(client, "CONFIG GET timeout");
     assert_eq!(world.told(client), "");
     world.pass(20, &[0, 1, 2]);
@@ -582,7 +594,7 @@ fn a_long_request_that_is_processed_leaves_no_buffer() {
         let client = world.client();
         let echo = format!("*2\r\n$4\r\nECHO\r\n${len}\r\n{}\r\n{rest}", "x".repeat(len));
         assert_eq!(pour(&mut world, client, echo.as_bytes()), echo.len());
-        let input = &mut world.core.clients.get_mut(client.index).unwrap().input;
+        let input = &mut world.core.base.clients.get_mut(client.index).unwrap().input;
         assert!(*input == rest && !input.try_reclaim(20_000), "{len} {rest}");
     }
 }
@@ -593,7 +605,7 @@ fn a_transaction_of_short_commands_counts_with_what_it_takes() {
     let client = world.client();
     world.send(client, &format!("MULTI{}", "\nGET a".repeat(1000)));
     read_all(&mut world, client);
-    assert!(world.core.clients.get(client.index).unwrap().held_bytes() > 150_000);
+    assert!(world.core.base.clients.get(client.index).unwrap().held_bytes() > 150_000);
 }
 
 #[test]
@@ -605,7 +617,7 @@ fn so_do_watched_keys() {
     let watches = (0..10_000u32).flat_map(|index| [index, 0, 0]).flat_map(u32::to_le_bytes);
     world.answer(0, tag, AnswerStatus::WatchVersions, &watches.collect::<Vec<_>>());
     read_all(&mut world, client);
-    assert!(world.core.clients.get(client.index).unwrap().held_bytes() > 150_000);
+    assert!(world.core.base.clients.get(client.index).unwrap().held_bytes() > 150_000);
 }
 
 #[test]
@@ -614,7 +626,7 @@ fn and_prefixes_that_others_track_too() {
     let prefixes: String = (1000..2000).map(|number| format!(" PREFIX {number}")).collect();
     for client in [world.client(), world.client()] {
         world.send(client, &format!("CLIENT TRACKING ON BCAST{prefixes}"));
-        assert!(world.core.clients.get(client.index).unwrap().held_bytes() > 150_000);
+        assert!(world.core.base.clients.get(client.index).unwrap().held_bytes() > 150_000);
     }
 }
 
@@ -681,7 +693,8 @@ fn what_stays_in_many_lanes_is_confirmed_in_all_at_once() {
 #[test]
 fn a_command_has_no_more_arguments_than_the_proxy_has_memory_for() {
     let mut world = World::new(1);
-    let most = world.core.config.client_bytes_max * world.core.config.worker_count as usize / 64;
+    let most =
+        world.core.base.config.client_bytes_max * world.core.base.config.worker_count as usize / 64;
     let replies = [most, most + 1].map(|count| {
         let client = world.client();
         world.core.client_data(client, format!("*{count}\r\n").as_bytes().into(), world.now());
@@ -696,5 +709,5 @@ fn what_a_transaction_leaves_to_the_worker_counts_until_it_is_answered() {
     let client = world.client();
     world.send(client, &format!("MULTI\nSET k v\nECHO {}\nEXEC", "x".repeat(100_000)));
     world.told(client);
-    assert!(world.core.clients.get(client.index).unwrap().held_bytes() > 100_000);
+    assert!(world.core.base.clients.get(client.index).unwrap().held_bytes() > 100_000);
 }

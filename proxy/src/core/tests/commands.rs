@@ -165,7 +165,7 @@ fn cluster_and_sentinel_clients_are_sent_here() {
 #[test]
 fn cluster_clients_without_tls_are_told_the_plain_port() {
     let mut world = World::new(1);
-    world.core.config.plain_port = 7000;
+    world.core.base.config.plain_port = 7000;
     let (addr, now) = ("10.0.0.1:1234".parse().unwrap(), world.now());
     let mut connect =
         |local: &str| world.core.client_connected(addr, local.parse().unwrap(), now).unwrap();
@@ -279,10 +279,10 @@ fn a_pause_ends_with_a_retirement() {
         ..Default::default()
     };
     for (proxies, is_paused) in [(vec![own.clone()], true), (vec![own], true), (vec![], false)] {
-        let topology = v1::Topology { proxies, ..(*world.core.topology).clone() };
+        let topology = v1::Topology { proxies, ..(*world.core.base.topology).clone() };
         world.core.topology(topology.into(), world.now());
         world.pass(20, &[]);
-        assert_eq!(world.core.clients.pause.is_some(), is_paused);
+        assert_eq!(world.core.base.clients.pause.is_some(), is_paused);
     }
 }
 
@@ -320,7 +320,7 @@ fn a_pause_of_writes_holds_up_what_may_write() {
 #[test]
 fn other_workers_are_asked_about_their_clients() {
     let mut world = World::new(1);
-    world.core.config.worker_count = 2;
+    world.core.base.config.worker_count = 2;
     let client = world.client();
     world.take_actions();
     world.send(client, "CLIENT KILL ID 77\nPING");
@@ -352,7 +352,7 @@ fn others_answer(world: &mut World, answer: &[u8]) -> usize {
 
 fn one_of_two_workers() -> (World, ClientKey) {
     let mut world = World::new(1);
-    world.core.config.worker_count = 2;
+    world.core.base.config.worker_count = 2;
     let client = world.client();
     world.take_actions();
     (world, client)
@@ -393,7 +393,7 @@ fn an_order_that_a_proxy_may_have_missed_is_not_called_done() {
 #[test]
 fn few_lists_of_all_clients_are_under_way_at_a_time() {
     let (mut world, operator) = one_of_two_workers();
-    world.core.config.clients_max = None;
+    world.core.base.config.clients_max = None;
     let clients: Vec<_> = (1..1024).map(|_| world.client()).collect();
     for client in &clients[..300] {
         world.send(*client, "CLIENT LIST ID 1");

@@ -642,7 +642,7 @@ fn full_disks_of_a_former_term_refuse_no_writes() {
     let mut world = World::new(1);
     let client = world.client();
     // The sentinels are quicker than the link.
-    let mut topology = (*world.core.topology).clone();
+    let mut topology = (*world.core.base.topology).clone();
     topology.version += 1;
     topology.shards[0].term += 1;
     let (term, now) = (topology.shards[0].term, world.now());
@@ -798,7 +798,7 @@ fn writes_that_are_refused_behind_one_that_is_held_up_leave_nothing() {
         assert!(world.told(client).contains("MISCONF"));
     }
     world.pass(100, &[0, 1, 2]);
-    assert_eq!(world.core.upstream.skipped_count(), 1, "its next write looks past the last");
+    assert_eq!(world.core.base.upstream.skipped_count(), 1, "its next write looks past the last");
 }
 
 #[test]

@@ -23,12 +23,17 @@ mod tracking;
 mod transaction;
 
 use super::*;
-use bytes::{BufMut, Bytes};
+use crate::core::clients::Client;
+use bytes::{BufMut, Bytes, BytesMut};
 use holdfast_proto::frame::push::Registration;
 use holdfast_proto::frame::{
     AnswerStatus, RECORD_HEADER_LEN, ReadRequest, RecordHeader, Request as Frame, split_record,
 };
+use holdfast_proto::frame::{RecordOp, Response, flags};
 use holdfast_proto::ids::NodeId;
+use holdfast_proto::ids::{ShardId, Term};
+use holdfast_proto::parameters::ClusterSettings;
+use holdfast_proto::resp::encode;
 use holdfast_proto::slot::Slot;
 use std::collections::VecDeque;
 
@@ -304,7 +309,7 @@ impl World {
 
     /// Whether the client waits for a rate limit, or for the allowance for local commands.
     pub(super) fn is_throttled(&self, client: ClientKey) -> bool {
-        self.core.clients.get(client.index).is_some_and(Client::is_over_rate)
+        self.core.base.clients.get(client.index).is_some_and(Client::is_over_rate)
     }
 
     pub(super) fn is_closing(&mut self, client: ClientKey) -> bool {

@@ -12,7 +12,7 @@ fn resharding() -> (World, ClientKey, [String; 2]) {
 }
 
 pub(super) fn commit(world: &mut World, key: &str) {
-    let mut topology = (*world.core.topology).clone();
+    let mut topology = (*world.core.base.topology).clone();
     let moved = SlotSet::from_iter([Slot::of_key(key.as_bytes())]);
     topology.version += 1;
     topology.shards[0].slots = SlotSet::of(&topology.shards[0].slots).without(&moved).ranges();
@@ -215,7 +215,7 @@ fn all_of_a_pipeline_is_answered_a_deadline_after_its_last_step() {
 fn a_write_whose_key_has_left_its_lane_by_a_new_rule_may_be_tried_again() {
     let (mut world, client, [key, _]) = resharding();
     world.send(client, &format!("INCR {key}"));
-    let mut topology = (*world.core.topology).clone();
+    let mut topology = (*world.core.base.topology).clone();
     let rules = ("colocation-rules".to_owned(), "database 0 slot 16383".to_owned());
     topology.spec.as_mut().unwrap().settings.extend([rules]);
     world.core.topology(Arc::new(topology), world.now());
@@ -227,7 +227,7 @@ fn a_write_whose_key_has_left_its_lane_by_a_new_rule_may_be_tried_again() {
 #[test]
 fn nothing_is_sent_behind_a_command_whose_key_a_rule_is_about_to_take() {
     let (mut world, client, [stays, moves]) = resharding();
-    let mut topology = (*world.core.topology).clone();
+    let mut topology = (*world.core.base.topology).clone();
     topology.resharding.as_mut().unwrap().rules = Some(format!("prefix {moves}"));
     world.core.topology(Arc::new(topology), world.now());
     world.send(client, &format!("INCR {stays}\nINCR {moves}\nINCR {stays}"));

@@ -48,7 +48,8 @@ fn wait_ends_with_the_count_so_far() {
         if ends_by.is_empty() {
             world.pass(20, &[0, 1, 2]);
         } else {
-            let (admin, id) = (world.client(), world.core.clients.get(client.index).unwrap().id);
+            let (admin, id) =
+                (world.client(), world.core.base.clients.get(client.index).unwrap().id);
             world.send(admin, &format!("CLIENT UNBLOCK {id} {ends_by}"));
             assert_eq!(world.told(admin), ":1\r\n");
         }

@@ -94,7 +94,7 @@ fn a_select_that_is_forbidden_before_exec_places_nothing() {
     let (mut world, pinned, away) = with_pinned_database();
     let client = world.client();
     world.send(client, &format!("MULTI\nSELECT 3\nSET {away} 1"));
-    let mut changed = v1::Topology::clone(&world.core.topology);
+    let mut changed = v1::Topology::clone(&world.core.base.topology);
     changed.version += 1;
     let users = &mut changed.spec.as_mut().unwrap().users;
     users.insert("default".to_owned(), "on nopass ~* +@all -select".to_owned());
@@ -127,7 +127,7 @@ fn what_clients_have_begun_follows_a_new_rule() {
     let asked = world.received_one(former);
     world.answer(former, asked.tag(), AnswerStatus::WatchVersions, &[0; 12]);
 
-    world.core.topology(Arc::clone(&with_rule.core.topology), world.now());
+    world.core.topology(Arc::clone(&with_rule.core.base.topology), world.now());
 
     world.send(watches, "EXEC");
     assert!(world.told(watches).ends_with("*-1\r\n"));

@@ -470,7 +470,7 @@ fn a_subscriber_that_is_cut_off_is_no_receiver_any_more() {
 #[test]
 fn messages_that_wait_for_an_unsubscription_count_for_their_client() {
     let mut world = World::new(1);
-    world.core.clients.budget.limit(2 << 20, 1, Default::default());
+    world.core.base.clients.budget.limit(2 << 20, 1, Default::default());
     let (client, payload) = (world.subscribed("SUBSCRIBE c"), "x".repeat(1 << 20));
     for round in 0..3 {
         world.send(client, "UNSUBSCRIBE");
@@ -533,7 +533,7 @@ fn greedy_patterns_are_shed(beforehand: impl Fn(&mut World, ClientKey)) {
     let greedy = world.subscribed(&format!("PSUBSCRIBE {}", slow.join(" ")));
     let (modest, channel) = (world.subscribed("PSUBSCRIBE a*"), "a".repeat(100));
     // All of them would take half a minute here.
-    world.core.matching = Allowance::after(Allowance::STEPS_AT_A_STRETCH - 50_000_000);
+    world.core.pubsub.set_matching(Allowance::after(Allowance::STEPS_AT_A_STRETCH - 50_000_000));
     (1..=10).for_each(|number| world.message(0, number, &channel, "hello"));
     assert!(!world.is_closing(greedy));
     beforehand(&mut world, greedy);

@@ -216,7 +216,7 @@ impl Chaos {
             }
             self.world.pass(20, &[0, 1, 2]);
             self.collect();
-            if self.world.core.upstream.unanswered().0 == 0 {
+            if self.world.core.base.upstream.unanswered().0 == 0 {
                 return;
             }
             assert!(round < 500, "the cluster works, yet requests stay unanswered");

@@ -303,7 +303,7 @@ fn writes_for_all_shards_take_turns_and_wait_where_they_end_with_their_clients()
 #[test]
 fn a_long_request_for_all_shards_is_not_copied_for_each() {
     let mut world = World::new(2);
-    world.core.settings.maxmemory = 160 << 20;
+    world.core.base.settings.maxmemory = 160 << 20;
     let client = world.client();
     for (command, mib, copies) in
         [("KEYS", 17, 0), ("FLUSHALL", 17, 0), ("FUNCTION LOAD", 21, 0), ("FUNCTION LOAD", 17, 1)]
@@ -332,12 +332,13 @@ fn evalsha_waits_for_its_shard_as_it_was_sent() {
     let mut world = World::new(1);
     let [loads, fills, client] = [(); 3].map(|()| world.client());
     world.send(loads, &format!("EVAL_RO {BODY} 1 a"));
-    world.send(fills, &format!("SET a {}", "x".repeat(2 * world.core.config.held_bytes_max)));
+    world.send(fills, &format!("SET a {}", "x".repeat(2 * world.core.base.config.held_bytes_max)));
     let sent = world.received(0);
     world.send(client, &format!("EVALSHA {} 1 a", sha()));
     assert!(
         world
             .core
+            .base
             .clients
             .get(client.index)
             .unwrap()
@@ -352,7 +353,7 @@ fn evalsha_waits_for_its_shard_as_it_was_sent() {
 #[test]
 fn a_long_script_is_not_sent_to_every_shard_at_once() {
     let mut world = World::new(2);
-    let (client, body) = (world.client(), "x".repeat(2 * world.core.config.held_bytes_max));
+    let (client, body) = (world.client(), "x".repeat(2 * world.core.base.config.held_bytes_max));
     let [one, other] = [1, 2].map(|shard| key_of_shard(shard, 2));
     world.send(client, &format!("EVAL_RO {body} 1 {one}\nEVAL_RO {body} 1 {other}"));
     let first = world.received_one(0);

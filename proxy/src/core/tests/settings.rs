@@ -92,8 +92,8 @@ fn the_client_that_holds_most_goes_beyond_maxmemory_clients() {
 fn there_may_be_four_clients_for_each_mebibyte() {
     let clients_max = |maxmemory, configured, possible| {
         let mut core = world(&[("maxmemory", maxmemory)]).core;
-        (core.config.clients_max, core.config.clients_possible) = (configured, possible);
-        core.clients_max()
+        (core.base.config.clients_max, core.base.config.clients_possible) = (configured, possible);
+        core.base.clients_max()
     };
     assert_eq!(clients_max("0", None, usize::MAX), 10_000);
     assert_eq!(clients_max("4294967296", None, usize::MAX), 16_384);
@@ -177,9 +177,13 @@ fn costly_commands_that_a_rate_limit_has_held_back_take_turns() {
     for (at, client) in clients.iter().enumerate() {
         world.send(*client, if at < 20 { "PING" } else { "COMMAND" });
     }
-    world.core.book_local_work(clients[0].index, usize::MAX / 2);
+    world.core.base.allowance.book_local_work(
+        &mut world.core.base.clients,
+        clients[0].index,
+        usize::MAX / 2,
+    );
     let before = world.core.stats().commands;
-    world.core.release_throttled(u64::MAX);
+    world.core.rates.release_throttled(&mut world.core.base, u64::MAX);
     world.core.settle();
     assert!(world.core.stats().commands - before < 20);
     assert!(world.is_throttled(clients[89]));
@@ -223,7 +227,7 @@ fn a_greedy_subscriber_is_cut_off_alone() {
 #[test]
 fn a_reply_that_waits_for_a_registration_counts() {
     let mut world = world(&[]);
-    world.core.clients.budget.limit(MIB, 1, Default::default());
+    world.core.base.clients.budget.limit(MIB, 1, Default::default());
     let client = world.client();
     world.send(client, &format!("MULTI\nSUBSCRIBE a\n{}EXEC", "COMMAND\n".repeat(100)));
     assert!(is_gone(&mut world, client));
@@ -239,7 +243,7 @@ fn the_rest_of_a_transaction_is_not_run_when_its_client_is_cut_off() {
     world.told(monitor);
     leave_unread(&mut world, client, 1000);
     world.told(monitor);
-    world.core.clients.budget.limit(400, 1, Default::default());
+    world.core.base.clients.budget.limit(400, 1, Default::default());
     world.send(client, "MULTI\nSET a 1\nDISCARD");
     assert!(is_gone(&mut world, client) && world.received(0).is_empty());
 }

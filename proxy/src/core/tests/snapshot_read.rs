@@ -118,7 +118,7 @@ fn what_writes_waits_or_makes_up_keys_is_no_snapshot() {
 #[test]
 fn what_reads_keep_between_their_rounds_is_bounded() {
     let (mut world, first, [a, b]) = two_shards();
-    world.core.clients.budget.limit(100_000, 1, Default::default());
+    world.core.base.clients.budget.limit(100_000, 1, Default::default());
     let (second, long) = (world.client(), format!("*1\r\n$60000\r\n{}\r\n", "x".repeat(60_000)));
     world.send(first, &format!("MGET {a} {b}"));
     round(&mut world, 1, &long);
@@ -126,13 +126,13 @@ fn what_reads_keep_between_their_rounds_is_bounded() {
     world.send(second, &format!("MGET {a} {b}"));
     round(&mut world, 1, &long);
     assert!(world.told(second).starts_with("-TRYAGAIN Too many"));
-    assert_eq!(world.core.snapshot_bytes, 2 * long.len());
+    assert_eq!(world.core.snapshot_reads.bytes(), 2 * long.len());
 }
 
 #[test]
 fn what_split_reads_keep_for_a_slow_shard_is_bounded() {
     let (mut world, first, _) = two_shards();
-    world.core.clients.budget.limit(50_000, 1, Default::default());
+    world.core.base.clients.budget.limit(50_000, 1, Default::default());
     let (second, long) = (world.client(), format!("*1\r\n$60000\r\n{}\r\n", "x".repeat(60_000)));
     for client in [first, second] {
         world.send(client, "KEYS *");

@@ -286,7 +286,7 @@ fn carry(from: &mut World, to: &mut World) -> usize {
     let mut carried = 0;
     for action in from.take_actions() {
         if let Action::Redirect(message) = action {
-            assert_eq!(message.addressee(2), to.core.config.worker_index as usize);
+            assert_eq!(message.addressee(2), to.core.base.config.worker_index as usize);
             let now = to.now();
             to.core.redirected(message, now);
             carried += 1;
@@ -446,7 +446,7 @@ fn errors_are_those_of_redis() {
 fn prefixes_that_take_too_long_to_find_have_all_keys_invalidated() {
     let mut world = World::new(1);
     let client = world.tracking_client(" BCAST PREFIX a");
-    world.core.tracking.prefix_steps = holdfast_platform::names::PREFIX_STEPS_MAX;
+    world.core.tracking.set_prefix_steps(holdfast_platform::names::PREFIX_STEPS_MAX);
     world.invalidate(0, 0, &["a1", "a2"]);
     assert_eq!(line(&world.told(client)), ">2 $10 invalidate _ ");
     world.pass(100, &[0, 1, 2]);
@@ -457,7 +457,7 @@ fn prefixes_that_take_too_long_to_find_have_all_keys_invalidated() {
 #[test]
 fn tracked_keys_keep_to_the_workers_budget_and_go_with_its_last_tracking_client() {
     let mut world = World::new(1);
-    world.core.config.client_bytes_max = 300;
+    world.core.base.config.client_bytes_max = 300;
     let client = world.tracking_client("");
     for key in ["a", "b", "c"] {
         world.reads(client, key);

@@ -3,7 +3,7 @@
 //! One that does not is undone by its shard and run again as a transaction. That is possible only while its client has
 //! sent nothing behind it, so a script goes alone until it has often kept to its keys.
 
-use crate::core::WorkerCore;
+use crate::core::base::Base;
 use holdfast_proto::acl::split_caller;
 use holdfast_proto::command::{self, Plan};
 use holdfast_proto::resp::parse_array;
@@ -17,7 +17,7 @@ const SCRIPTS_MAX: usize = 4096;
 
 /// By the SHA-1 of a script, or of a function's name: how often it was sent; `None` once it has strayed.
 #[derive(Default)]
-pub(super) struct Habits(BTreeMap<[u8; 20], Option<u8>>);
+pub(crate) struct Habits(BTreeMap<[u8; 20], Option<u8>>);
 
 /// How a script is sent. The greatest counts for a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -27,13 +27,13 @@ pub(crate) enum Habit {
     Across,
 }
 
-impl WorkerCore {
+impl Habits {
     /// Of a command that is about to be sent, by its name and first argument.
-    pub(in crate::core::commands) fn habit_of(&mut self, name: &str, script: &[u8]) -> Habit {
-        if !self.upstream.map().has_several_shards() || !self.topology.has_transactions() {
+    pub(crate) fn habit_of(&mut self, base: &Base, name: &str, script: &[u8]) -> Habit {
+        if !base.upstream.map().has_several_shards() || !base.topology.has_transactions() {
             return Habit::Pipelined;
         }
-        let (habits, name) = (&mut self.cross_shard.habits.0, identity(name, script));
+        let (habits, name) = (&mut self.0, identity(name, script));
         if habits.len() < SCRIPTS_MAX {
             habits.entry(name).or_insert(Some(0));
         }
@@ -47,13 +47,13 @@ impl WorkerCore {
         }
     }
 
-    pub(in crate::core::commands) fn strays(&self, script: [u8; 20]) -> bool {
-        self.cross_shard.habits.0.get(&script) == Some(&None)
+    pub(crate) fn strays(&self, script: [u8; 20]) -> bool {
+        self.0.get(&script) == Some(&None)
     }
 
     /// One of these commands has strayed.
-    pub(in crate::core::commands) fn note_stray(&mut self, commands: &[bytes::Bytes]) {
-        let habits = &mut self.cross_shard.habits.0;
+    pub(crate) fn note_stray(&mut self, commands: &[bytes::Bytes]) {
+        let habits = &mut self.0;
         for command in commands {
             let mut args = SmallVec::new();
             let args = parse_array(command, &mut args).map_or(&[][..], |_| split_caller(&args).1);

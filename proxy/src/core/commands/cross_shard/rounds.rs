@@ -4,12 +4,15 @@
 //! Until `Commit` is sent the proxy may abort by itself. From then on only the home knows. Whatever is given up here is left
 //! to [`super::recovery`], which the shards ask for.
 
-use super::Purpose;
 use super::plan::{Lessons, Plan, Work};
+use super::recovery::release;
+use super::{CrossShard, Ended, Purpose, submit_round};
+use crate::core::base::Base;
 use crate::core::commands::exec_body::encode_exec;
+use crate::core::commands::tracking;
 use crate::core::index::ShardIndex;
+use crate::core::respond;
 use crate::core::upstream::{Asker, Owner};
-use crate::core::{WorkerCore, respond};
 use bytes::{Bytes, BytesMut};
 use holdfast_proto::frame::{RecordOp, flags};
 use holdfast_proto::resp::encode;
@@ -169,29 +172,31 @@ fn obstacle(number: i32) -> Obstacle {
     Obstacle::try_from(number).unwrap_or_default()
 }
 
-impl WorkerCore {
+impl CrossShard {
     pub(super) fn begin_transaction(
         &mut self,
+        base: &mut Base,
         asker: Asker,
         purpose: Purpose,
         work: Work,
         home: Option<ShardIndex>,
     ) {
         let lessons = Lessons::with_home(home);
-        let plan = match Plan::new(&self.locator(), &work, &lessons) {
+        let plan = match Plan::new(&base.locator(), &work, &lessons) {
             Ok(plan) => plan,
             Err(error) => {
                 return self.deliver_across(
+                    base,
                     asker,
                     purpose,
-                    &work,
-                    self.now_us,
-                    &respond::error_bytes(error),
+                    work,
+                    base.now_us,
+                    respond::error_bytes(error),
                 );
             }
         };
-        let held_us = self.clients.get(asker.client).and_then(|client| client.held_since_us);
-        let number = self.cross_shard.next_number();
+        let held_us = base.clients.get(asker.client).and_then(|client| client.held_since_us);
+        let number = self.next_number();
         let transaction = Transaction {
             asker,
             purpose,
@@ -199,93 +204,92 @@ impl WorkerCore {
             lessons,
             is_home_fixed: home.is_some(),
             plan,
-            layout: self.cross_shard.layout,
+            layout: self.layout,
             id: Id::default(),
             locked: BTreeSet::new(),
             loans_bytes: 0,
             phase: Phase::Behind,
-            phase_us: self.now_us,
-            begun_us: held_us.unwrap_or(self.now_us),
+            phase_us: base.now_us,
+            begun_us: held_us.unwrap_or(base.now_us),
             setbacks: 0,
             timeouts: 0,
             runs: 0,
         };
-        self.stats.cross_shard_transactions += 1;
-        self.cross_shard.transactions.insert(number, transaction);
-        self.queue_if_first(number);
+        base.stats.cross_shard_transactions += 1;
+        self.transactions.insert(number, transaction);
+        self.queue_if_first(base, number);
     }
 
     /// Whether this worker is still at work on that attempt.
-    pub(super) fn conducts(&self, id: Id) -> bool {
-        id.worker == self.worker().0 && self.cross_shard.transactions.values().any(|it| it.id == id)
+    pub(super) fn conducts(&self, base: &Base, id: Id) -> bool {
+        id.worker == base.upstream.worker().0 && self.transactions.values().any(|it| it.id == id)
     }
 
     fn transaction(&mut self, number: u64) -> &mut Transaction {
-        self.cross_shard.transactions.get_mut(&number).expect("it ends after its last answer")
+        self.transactions.get_mut(&number).expect("it ends after its last answer")
     }
 
-    fn enter(&mut self, number: u64, phase: Phase) {
-        let now_us = self.now_us;
+    fn enter(&mut self, base: &Base, number: u64, phase: Phase) {
+        let now_us = base.now_us;
         let transaction = self.transaction(number);
         (transaction.phase, transaction.phase_us) = (phase, now_us);
     }
 
-    fn queue_if_first(&mut self, number: u64) {
-        let transaction = &self.cross_shard.transactions[&number];
+    fn queue_if_first(&mut self, base: &mut Base, number: u64) {
+        let transaction = &self.transactions[&number];
         let client =
-            self.clients.of_generation(transaction.asker.client, transaction.asker.generation);
+            base.clients.of_generation(transaction.asker.client, transaction.asker.generation);
         if client.is_some_and(|client| !client.is_first_reply(transaction.asker.reply)) {
-            return self.upstream.hurry_up();
+            return base.upstream.hurry_up();
         }
         let keys = std::mem::take(&mut self.transaction(number).plan.keys);
-        self.enter(number, Phase::Queued);
-        if self.cross_shard.queue.join(number, keys) {
-            self.attempt(number);
+        self.enter(base, number, Phase::Queued);
+        if self.queue.join(number, keys) {
+            self.attempt(base, number);
         }
     }
 
     /// Those behind it begin later: each may end at once, and there may be thousands.
-    fn leave_queue(&mut self, number: u64) {
-        for next in self.cross_shard.queue.leave(number) {
-            self.enter(next, Phase::Paused { until_us: 0 });
-            self.cross_shard.ready.push(next);
+    fn leave_queue(&mut self, base: &Base, number: u64) {
+        for next in self.queue.leave(number) {
+            self.enter(base, next, Phase::Paused { until_us: 0 });
+            self.ready.push(next);
         }
     }
 
     /// Begins one whose turn has come; false if there is none.
-    pub(crate) fn begin_ready_transaction(&mut self) -> bool {
-        let Some(number) = self.cross_shard.ready.pop() else { return false };
-        let transaction = self.cross_shard.transactions.get(&number);
+    pub(crate) fn begin_ready_transaction(&mut self, base: &mut Base) -> bool {
+        let Some(number) = self.ready.pop() else { return false };
+        let transaction = self.transactions.get(&number);
         if transaction.is_some_and(|it| matches!(it.phase, Phase::Paused { .. })) {
-            self.attempt(number);
+            self.attempt(base, number);
         }
         true
     }
 
     /// Begins with the locks, if the shards are there.
-    fn attempt(&mut self, number: u64) {
-        let (layout, transaction) =
-            (self.cross_shard.layout, &self.cross_shard.transactions[&number]);
-        if !self.clients.is_connected(transaction.asker) {
-            return self.set_back(number, failure(respond::SHARD_DOWN));
+    fn attempt(&mut self, base: &mut Base, number: u64) {
+        let (layout, transaction) = (self.layout, &self.transactions[&number]);
+        if !base.clients.is_connected(transaction.asker) {
+            return self.set_back(base, number, failure(respond::SHARD_DOWN));
         }
         if transaction.work.layout != layout && !transaction.work.watches.is_empty() {
-            return self.set_back(number, transaction.changed_watch());
+            return self.set_back(base, number, transaction.changed_watch());
         }
-        if transaction.layout != layout && !self.plan_again(number) {
+        if transaction.layout != layout && !self.plan_again(base, number) {
             return;
         }
-        let transaction = &self.cross_shard.transactions[&number];
+        let transaction = &self.transactions[&number];
         // The others' keys are not locked for a shard that will not answer.
         let is_away =
-            |shard| self.upstream.map().is_down(shard) || self.upstream.has_no_room(shard);
+            |shard| base.upstream.map().is_down(shard) || base.upstream.has_no_room(shard);
         if transaction.plan.parts.iter().any(|part| is_away(part.shard)) {
-            self.leave_queue(number);
-            return self.set_back(number, Setback::Again);
+            self.leave_queue(base, number);
+            return self.set_back(base, number, Setback::Again);
         }
         if transaction.locked.is_empty() {
-            let (worker, home) = (self.worker().0, transaction.plan.parts[0].slot);
-            let id = Id { worker, number: self.cross_shard.next_number(), home };
+            let (worker, home) = (base.upstream.worker().0, transaction.plan.parts[0].slot);
+            let id = Id { worker, number: self.next_number(), home };
             self.transaction(number).id = id;
         }
         let transaction = self.transaction(number);
@@ -294,55 +298,60 @@ impl WorkerCore {
         let count = transaction.plan.parts.len();
         let loans = (0..count).map(|part| (part < first).then(Loan::default)).collect();
         let (unanswered, waiting) = (count - first, Vec::new());
-        self.enter(number, Phase::Locking { loans, unanswered, waiting, setback: None });
-        (first..count).for_each(|part| self.send_lock(number, part));
-        self.end_locking(number);
+        self.enter(base, number, Phase::Locking { loans, unanswered, waiting, setback: None });
+        (first..count).for_each(|part| self.send_lock(base, number, part));
+        self.end_locking(base, number);
     }
 
     /// False: there is no plan, and the transaction has ended.
-    fn plan_again(&mut self, number: u64) -> bool {
-        let (layout, transaction) =
-            (self.cross_shard.layout, &self.cross_shard.transactions[&number]);
-        match Plan::new(&self.locator(), &transaction.work, &transaction.lessons) {
+    fn plan_again(&mut self, base: &mut Base, number: u64) -> bool {
+        let (layout, transaction) = (self.layout, &self.transactions[&number]);
+        match Plan::new(&base.locator(), &transaction.work, &transaction.lessons) {
             Ok(plan) => {
                 let transaction = self.transaction(number);
                 (transaction.plan, transaction.layout) = (plan, layout);
                 true
             }
             Err(error) => {
-                self.set_back(number, failure(error));
+                self.set_back(base, number, failure(error));
                 false
             }
         }
     }
 
-    fn send_own(&mut self, number: u64, part: usize, op: RecordOp, body: Bytes) {
-        let transaction = &self.cross_shard.transactions[&number];
+    fn send_own(&self, base: &mut Base, number: u64, part: usize, op: RecordOp, body: Bytes) {
+        let transaction = &self.transactions[&number];
         let (slot, work) = (transaction.plan.parts[part].slot, &transaction.work);
         // So that the ACL log hears of what its scripts may not do.
         let asker = (op == RecordOp::Commit).then_some(transaction.asker);
         let owner = Owner::Transaction { number, part: part as u32, asker };
-        self.submit_round(owner, (op, slot), (work.db, work.flags), body);
+        submit_round(base, owner, (op, slot), (work.db, work.flags), body);
     }
 
-    fn send_lock(&mut self, number: u64, part: usize) {
+    fn send_lock(&mut self, base: &mut Base, number: u64, part: usize) {
         let transaction = self.transaction(number);
         let lock = transaction.lock(part);
         transaction.locked.insert(lock.slot);
-        self.send_own(number, part, RecordOp::Lock, transaction::encode(&lock));
+        self.send_own(base, number, part, RecordOp::Lock, transaction::encode(&lock));
     }
 
     /// A shard has answered a round, or was given up.
-    pub(crate) fn round_answered(&mut self, number: u64, part: usize, payload: &[u8]) {
+    pub(crate) fn round_answered(
+        &mut self,
+        base: &mut Base,
+        number: u64,
+        part: usize,
+        payload: &[u8],
+    ) {
         match self.transaction(number).phase {
-            Phase::Locking { .. } => self.lock_answered(number, part, payload),
-            Phase::Committing => self.commit_answered(number, payload),
-            _ => self.finish_answered(number, part, payload),
+            Phase::Locking { .. } => self.lock_answered(base, number, part, payload),
+            Phase::Committing => self.commit_answered(base, number, payload),
+            _ => self.finish_answered(base, number, part, payload),
         }
     }
 
-    fn lock_answered(&mut self, number: u64, part: usize, payload: &[u8]) {
-        let (all_bytes, bytes_max) = (self.cross_shard.loans_bytes, self.clients.budget.bytes_max);
+    fn lock_answered(&mut self, base: &mut Base, number: u64, part: usize, payload: &[u8]) {
+        let (all_bytes, bytes_max) = (self.loans_bytes, base.clients.budget.bytes_max);
         let transaction = self.transaction(number);
         // What the others keep counts, so that one of any size can end.
         let is_crowded =
@@ -376,20 +385,20 @@ impl WorkerCore {
             Ok(Some(loan)) => {
                 loans[part] = Some(loan);
                 transaction.loans_bytes += payload.len();
-                self.cross_shard.loans_bytes += payload.len();
+                self.loans_bytes += payload.len();
             }
             Ok(None) => {
                 waiting.push(part);
-                self.upstream.hurry_up();
+                base.upstream.hurry_up();
             }
             Err(_) if matches!(setback, Some(Setback::Reply(_))) => {}
             Err(why) => *setback = Some(why),
         }
-        self.end_locking(number);
+        self.end_locking(base, number);
     }
 
-    fn end_locking(&mut self, number: u64) {
-        let layout = self.cross_shard.layout;
+    fn end_locking(&mut self, base: &mut Base, number: u64) {
+        let layout = self.layout;
         let transaction = self.transaction(number);
         let Phase::Locking { loans, unanswered, waiting, setback } = &mut transaction.phase else {
             return;
@@ -398,7 +407,7 @@ impl WorkerCore {
             setback.get_or_insert(Setback::Again);
         }
         if let Some(setback) = setback.take_if(|_| *unanswered == 0) {
-            self.set_back(number, setback);
+            self.set_back(base, number, setback);
         } else if setback.is_some() {
             // Nobody is kept waiting for a shard that is slow.
             let parts = transaction.plan.parts.iter().zip(loans);
@@ -407,19 +416,19 @@ impl WorkerCore {
             let held: Vec<u32> =
                 held.into_iter().filter(|slot| transaction.locked.remove(slot)).collect();
             let id = transaction.id;
-            held.into_iter().for_each(|slot| self.release(id, slot));
+            held.into_iter().for_each(|slot| release(base, id, slot));
         } else if *unanswered == 0 && waiting.is_empty() {
             let loans = std::mem::take(loans);
-            self.send_commit(number, loans);
+            self.send_commit(base, number, loans);
         }
     }
 
-    fn send_commit(&mut self, number: u64, loans: Vec<Option<Loan>>) {
-        let transaction = &self.cross_shard.transactions[&number];
+    fn send_commit(&mut self, base: &mut Base, number: u64, loans: Vec<Option<Loan>>) {
+        let transaction = &self.transactions[&number];
         let (plan, has_everything) = (&transaction.plan, transaction.plan.rank == Rank::Everything);
         let owned = |shard: ShardIndex, is_needed: bool| -> Vec<v1::SlotRange> {
-            let id = self.upstream.map().id_of(shard).0;
-            let info = self.topology.shards.iter().find(|info| info.id == id && is_needed);
+            let id = base.upstream.map().id_of(shard).0;
+            let info = base.topology.shards.iter().find(|info| info.id == id && is_needed);
             info.map_or_default(|info| info.slots.clone())
         };
         let participants = plan.parts.iter().zip(loans).skip(1).map(|(part, loan)| Participant {
@@ -436,23 +445,25 @@ impl WorkerCore {
             participants: participants.collect(),
             owned: owned(home.shard, plan.is_open),
             rules: if plan.is_open {
-                self.settings.colocation_rules.describe()
+                base.settings.colocation_rules.describe()
             } else {
                 String::new()
             },
             has_everything,
             patterns: transaction.lessons.patterns.clone(),
         };
-        self.enter(number, Phase::Committing);
-        self.send_own(number, 0, RecordOp::Commit, transaction::encode(&commit));
+        self.enter(base, number, Phase::Committing);
+        self.send_own(base, number, 0, RecordOp::Commit, transaction::encode(&commit));
     }
 
-    fn commit_answered(&mut self, number: u64, payload: &[u8]) {
+    fn commit_answered(&mut self, base: &mut Base, number: u64, payload: &[u8]) {
         self.return_loans(number);
-        let (now_us, layout) = (self.now_us, self.cross_shard.layout);
+        let (now_us, layout) = (base.now_us, self.layout);
         let transaction = self.transaction(number);
         let setback = match outcome_of(payload) {
-            Some(Outcome::Committed(committed)) => return self.send_finishes(number, committed),
+            Some(Outcome::Committed(committed)) => {
+                return self.send_finishes(base, number, committed);
+            }
             Some(Outcome::Needs(_)) if transaction.runs >= RUNS_MAX => failure(TOO_DEEP),
             Some(Outcome::Needs(needs)) => {
                 transaction.lessons.learn(needs);
@@ -461,8 +472,8 @@ impl WorkerCore {
                     (Some(transaction.plan.parts[0].shard), true);
                 // Its locks stay, or what it has learned might not hold any more.
                 if transaction.layout == layout {
-                    return if self.plan_again(number) {
-                        self.attempt(number)
+                    return if self.plan_again(base, number) {
+                        self.attempt(base, number)
                     };
                 }
                 Setback::Again
@@ -475,15 +486,20 @@ impl WorkerCore {
                 // Only the home knows what has happened.
                 let (id, locked) = (transaction.id, std::mem::take(&mut transaction.locked));
                 if !locked.is_empty() {
-                    self.recover(id, locked);
+                    self.recoveries.recover(base, id, locked);
                 }
                 Setback::Reply(Bytes::copy_from_slice(payload))
             }
         };
-        self.set_back(number, setback);
+        self.set_back(base, number, setback);
     }
 
-    fn send_finishes(&mut self, number: u64, Committed { reply, parts: changes }: Committed) {
+    fn send_finishes(
+        &mut self,
+        base: &mut Base,
+        number: u64,
+        Committed { reply, parts: changes }: Committed,
+    ) {
         let transaction = self.transaction(number);
         transaction.locked.clear();
         let count = transaction.plan.parts.len();
@@ -492,27 +508,28 @@ impl WorkerCore {
         // Whoever could tell that the participants have not finished waits for their locks.
         if count > 1 && transaction.plan.has_all_replies_at_home() {
             let id = transaction.id;
-            self.finish_parts(id, changes);
-            return self.answer_transaction(number, &replies);
+            self.recoveries.finish_parts(base, id, changes);
+            return self.answer_transaction(base, number, &replies);
         }
         self.enter(
+            base,
             number,
             Phase::Finishing { replies, changes, unanswered: count - 1, is_open: false },
         );
-        (1..count).for_each(|part| self.send_finish(number, part));
-        self.end_finishing(number);
+        (1..count).for_each(|part| self.send_finish(base, number, part));
+        self.end_finishing(base, number);
     }
 
-    fn send_finish(&mut self, number: u64, part: usize) {
+    fn send_finish(&mut self, base: &mut Base, number: u64, part: usize) {
         let transaction = self.transaction(number);
         let Phase::Finishing { changes, .. } = &transaction.phase else { return };
         let body = super::recovery::finish(transaction.id, changes[part - 1].clone(), true);
-        self.send_own(number, part, RecordOp::Settle, body);
+        self.send_own(base, number, part, RecordOp::Settle, body);
     }
 
-    fn finish_answered(&mut self, number: u64, part: usize, payload: &[u8]) {
+    fn finish_answered(&mut self, base: &mut Base, number: u64, part: usize, payload: &[u8]) {
         if respond::is_outdated(payload) {
-            return self.send_finish(number, part);
+            return self.send_finish(base, number, part);
         }
         let transaction = self.transaction(number);
         let Phase::Finishing { replies, unanswered, is_open, .. } = &mut transaction.phase else {
@@ -529,52 +546,53 @@ impl WorkerCore {
                 }
             }
         }
-        self.end_finishing(number);
+        self.end_finishing(base, number);
     }
 
-    fn end_finishing(&mut self, number: u64) {
-        let transaction = &self.cross_shard.transactions[&number];
+    fn end_finishing(&mut self, base: &mut Base, number: u64) {
+        let transaction = &self.transactions[&number];
         let Phase::Finishing { replies, unanswered: 0, is_open, .. } = &transaction.phase else {
             return;
         };
         if replies.len() > 1 && !is_open {
-            self.cross_shard.finished.entry(transaction.id.home).or_default().push(transaction.id);
+            self.recoveries.note_finished(transaction.id);
         }
-        self.answer_transaction(number, &replies.clone());
+        self.answer_transaction(base, number, &replies.clone());
     }
 
     /// It is committed. A part that has not finished keeps its keys locked, so none of it is missed.
-    fn answer_transaction(&mut self, number: u64, replies: &[Bytes]) {
-        let transaction = &self.cross_shard.transactions[&number];
+    fn answer_transaction(&mut self, base: &mut Base, number: u64, replies: &[Bytes]) {
+        let transaction = &self.transactions[&number];
         let reply = transaction.plan.reply(&transaction.work, replies);
         // An error in the place of an array is about the whole.
         let error = replies.iter().find(|reply| reply.starts_with(b"-")).cloned();
         let written = transaction.plan.parts.iter().map(|part| part.shard);
         if let Some(client) =
-            self.clients.of_generation(transaction.asker.client, transaction.asker.generation)
+            base.clients.of_generation(transaction.asker.client, transaction.asker.generation)
         {
             written.for_each(|shard| client.written_shards.insert(shard));
         }
         self.end_transaction(
+            base,
             number,
-            &error.or(reply).unwrap_or_else(|| respond::error_bytes(REPLY_LOST)),
+            error.or(reply).unwrap_or_else(|| respond::error_bytes(REPLY_LOST)),
         );
     }
 
     /// The present attempt has not committed, and never will.
-    fn set_back(&mut self, number: u64, setback: Setback) {
+    fn set_back(&mut self, base: &mut Base, number: u64, setback: Setback) {
         self.return_loans(number);
         let transaction = self.transaction(number);
         let (id, locked) = (transaction.id, std::mem::take(&mut transaction.locked));
-        locked.into_iter().for_each(|slot| self.release(id, slot));
-        let (now_us, deadline_us) = (self.now_us, self.config.hold_deadline_us);
+        locked.into_iter().for_each(|slot| release(base, id, slot));
+        let (now_us, deadline_us) = (base.now_us, base.config.hold_deadline_us);
         let transaction = self.transaction(number);
         match setback {
-            Setback::Reply(reply) => return self.end_transaction(number, &reply),
+            Setback::Reply(reply) => return self.end_transaction(base, number, reply),
             Setback::Heavy(home) => {
                 (transaction.lessons.home, transaction.is_home_fixed) = (Some(home), true);
-                return if self.plan_again(number) {
-                    self.attempt(number)
+                return if self.plan_again(base, number) {
+                    self.attempt(base, number)
                 };
             }
             Setback::Conflict => transaction.setbacks += 1,
@@ -583,110 +601,103 @@ impl WorkerCore {
         let waited_us = now_us - transaction.begun_us;
         // Any shard may be the home of the transaction that has its keys. Short outages do not add up.
         let begun_us = transaction.begun_us;
-        let is_overdue = |shard: &ShardIndex| self.upstream.is_overdue(*shard, begun_us);
+        let is_overdue = |shard: &ShardIndex| base.upstream.is_overdue(*shard, begun_us);
         if waited_us >= DEADLINES_MAX * deadline_us
-            || self.upstream.map().serving_shards().iter().any(is_overdue)
+            || base.upstream.map().serving_shards().iter().any(is_overdue)
         {
-            return self.give_up_transaction(number);
+            return self.give_up_transaction(base, number);
         }
-        let until_us = now_us + self.rng.below((waited_us / 2).clamp(2_000, PAUSE_US_MAX));
-        self.enter(number, Phase::Paused { until_us });
-        self.upstream.hurry_up();
+        let until_us = now_us + base.rng.below((waited_us / 2).clamp(2_000, PAUSE_US_MAX));
+        self.enter(base, number, Phase::Paused { until_us });
+        base.upstream.hurry_up();
     }
 
-    fn give_up_transaction(&mut self, number: u64) {
-        let Transaction { plan, asker, begun_us, .. } = &self.cross_shard.transactions[&number];
-        let is_down = plan.parts.iter().any(|part| self.upstream.map().is_down(part.shard));
-        if let Some(client) = self.clients.of_generation(asker.client, asker.generation) {
+    fn give_up_transaction(&mut self, base: &mut Base, number: u64) {
+        let Transaction { plan, asker, begun_us, .. } = &self.transactions[&number];
+        let is_down = plan.parts.iter().any(|part| base.upstream.map().is_down(part.shard));
+        if let Some(client) = base.clients.of_generation(asker.client, asker.generation) {
             client.held_since_us.get_or_insert(*begun_us);
         }
         let error = if is_down { respond::SHARD_DOWN } else { STAYED_LOCKED };
-        self.end_transaction(number, &respond::error_bytes(error));
+        self.end_transaction(base, number, respond::error_bytes(error));
     }
 
     fn return_loans(&mut self, number: u64) {
-        self.cross_shard.loans_bytes -= std::mem::take(&mut self.transaction(number).loans_bytes);
+        self.loans_bytes -= std::mem::take(&mut self.transaction(number).loans_bytes);
     }
 
-    fn end_transaction(&mut self, number: u64, reply: &[u8]) {
-        self.leave_queue(number);
-        let Some(ended) = self.cross_shard.transactions.remove(&number) else { return };
+    fn end_transaction(&mut self, base: &mut Base, number: u64, reply: Bytes) {
+        self.leave_queue(base, number);
+        let Some(ended) = self.transactions.remove(&number) else { return };
         // One command is refused as it would be by itself.
         let cause = reply.strip_prefix(DISCARDED).filter(|_| ended.work.is_single);
         let unwrapped = cause.map(|cause| [b"-", cause].concat());
-        let reply = unwrapped.as_deref().unwrap_or(reply);
-        self.deliver_across(ended.asker, ended.purpose, &ended.work, ended.begun_us, reply);
+        let reply = unwrapped.map_or(reply, Bytes::from);
+        self.deliver_across(base, ended.asker, ended.purpose, ended.work, ended.begun_us, reply);
     }
 
     fn deliver_across(
         &mut self,
+        base: &mut Base,
         asker: Asker,
         purpose: Purpose,
-        work: &Work,
+        work: Work,
         begun_us: u64,
-        reply: &[u8],
+        reply: Bytes,
     ) {
         let command = match purpose {
             Purpose::Client(command) => command,
-            Purpose::Snapshot(read) => return self.finish_snapshot(read, reply),
-            Purpose::Wait => return self.pop_answered(asker, reply),
+            Purpose::Snapshot(read) => return self.ended.push_back(Ended::Read { read, reply }),
+            Purpose::Wait => return self.waits.pop_answered(base, asker, &reply),
         };
-        self.stats.count_answer(command, self.now_us - begun_us, reply);
-        if !self.clients.is_connected(asker) {
+        base.stats.count_answer(command, base.now_us - begun_us, &reply);
+        if !base.clients.is_connected(asker) {
             return;
         }
-        match work.is_single {
-            true => self.clients.answer(asker.client, asker.reply, reply),
-            false => self.finish_exec(asker.client, asker.reply, reply, &Bytes::new()),
+        if !work.is_single {
+            return self.ended.push_back(Ended::Exec { asker, commands: work.commands, reply });
         }
+        base.clients.answer(asker.client, asker.reply, &reply);
         // No primary has noted the reader.
-        self.invalidate_commands(asker, &work.commands);
+        tracking::invalidate_commands(base, asker, &work.commands);
     }
 
-    pub(super) fn tick_transactions(&mut self) {
-        let numbers: Vec<u64> = self.cross_shard.transactions.keys().copied().collect();
-        for number in numbers {
-            let now_us = self.now_us;
-            let Some(transaction) = self.cross_shard.transactions.get_mut(&number) else {
-                continue;
-            };
-            let is_late =
-                now_us >= transaction.phase_us + u64::from(transaction.patience_ms()) * 1000;
-            match &mut transaction.phase {
-                Phase::Behind => self.queue_if_first(number),
-                Phase::Paused { until_us } if now_us >= *until_us => {
-                    // The others' keys are not its own to keep while it waits for one that has stalled.
-                    if transaction.setbacks > 2 * SETBACKS_BEFORE_URGENT {
-                        self.leave_queue(number);
-                    }
-                    self.attempt(number);
+    /// Ends a transaction's pause, or its patience.
+    pub(crate) fn tick_transaction(&mut self, base: &mut Base, number: u64) {
+        let now_us = base.now_us;
+        let Some(transaction) = self.transactions.get_mut(&number) else { return };
+        let is_late = now_us >= transaction.phase_us + u64::from(transaction.patience_ms()) * 1000;
+        match &mut transaction.phase {
+            Phase::Behind => self.queue_if_first(base, number),
+            Phase::Paused { until_us } if now_us >= *until_us => {
+                // The others' keys are not its own to keep while it waits for one that has stalled.
+                if transaction.setbacks > 2 * SETBACKS_BEFORE_URGENT {
+                    self.leave_queue(base, number);
                 }
-                Phase::Paused { .. } => self.upstream.hurry_up(),
-                Phase::Locking { setback: setback @ None, unanswered, .. } if is_late => {
-                    // As long as it holds no lock, nobody waits for it, and a new attempt would only lose its place.
-                    if transaction.runs > 0 || transaction.locked.len() > *unanswered {
-                        *setback = Some(Setback::Again);
-                    }
-                    transaction.phase_us = now_us;
-                    let is_away = transaction
-                        .plan
-                        .parts
-                        .iter()
-                        .any(|it| self.upstream.map().is_down(it.shard));
-                    transaction.timeouts += u32::from(!is_away && !self.upstream.has_respite());
-                    self.leave_queue(number);
-                    self.end_locking(number);
-                }
-                Phase::Locking { setback: None, unanswered, waiting, .. } => {
-                    let waiting = std::mem::take(waiting);
-                    *unanswered += waiting.len();
-                    waiting.into_iter().for_each(|part| self.send_lock(number, part));
-                }
-                Phase::Locking { .. } | Phase::Committing | Phase::Finishing { .. } if is_late => {
-                    self.leave_queue(number);
-                }
-                _ => {}
+                self.attempt(base, number);
             }
+            Phase::Paused { .. } => base.upstream.hurry_up(),
+            Phase::Locking { setback: setback @ None, unanswered, .. } if is_late => {
+                // As long as it holds no lock, nobody waits for it, and a new attempt would only lose its place.
+                if transaction.runs > 0 || transaction.locked.len() > *unanswered {
+                    *setback = Some(Setback::Again);
+                }
+                transaction.phase_us = now_us;
+                let is_away =
+                    transaction.plan.parts.iter().any(|it| base.upstream.map().is_down(it.shard));
+                transaction.timeouts += u32::from(!is_away && !base.upstream.has_respite());
+                self.leave_queue(base, number);
+                self.end_locking(base, number);
+            }
+            Phase::Locking { setback: None, unanswered, waiting, .. } => {
+                let waiting = std::mem::take(waiting);
+                *unanswered += waiting.len();
+                waiting.into_iter().for_each(|part| self.send_lock(base, number, part));
+            }
+            Phase::Locking { .. } | Phase::Committing | Phase::Finishing { .. } if is_late => {
+                self.leave_queue(base, number);
+            }
+            _ => {}
         }
     }
 }

@@ -4,11 +4,11 @@
 //! it. So no list travels. If there is nothing, it *peeks* at each key: that waits in the key's queue like any command, but
 //! takes nothing. A read of streams is sent to each stream, and ends with the first that has entries.
 
-use super::Purpose;
+use crate::core::base::Base;
 use crate::core::commands::Resolved;
-use crate::core::index::ClientIndex;
+use crate::core::index::{ClientIndex, ShardIndex};
 use crate::core::upstream::{Asker, Draft, Handle, Kind, Owner, READ_COMMAND, WRITE_COMMAND};
-use crate::core::{WorkerCore, respond, stats};
+use crate::core::{respond, stats};
 use bytes::{Bytes, BytesMut};
 use holdfast_proto::command;
 use holdfast_proto::frame::{UnblockReason, flags};
@@ -19,9 +19,16 @@ use std::ops::Range;
 
 /// A client has one at most.
 #[derive(Default)]
-pub(super) struct Waits {
+pub(crate) struct Waits {
     all: BTreeMap<ClientIndex, Wait>,
     rounds: u32,
+}
+
+/// A pop that is to be tried as a transaction. [`Waits::pop_answered`] takes its reply.
+pub(super) struct Pop {
+    pub(super) asker: Asker,
+    pub(super) command: Bytes,
+    pub(super) home: Option<ShardIndex>,
 }
 
 pub(super) struct Wait {
@@ -140,16 +147,17 @@ fn is_null(reply: &[u8]) -> bool {
     matches!(reply, b"*-1\r\n" | b"$-1\r\n" | b"_\r\n")
 }
 
-impl WorkerCore {
+impl Waits {
     /// False: it is no such command.
     pub(super) fn begin_wait(
         &mut self,
+        base: &mut Base,
         asker: Asker,
         resolved: Resolved,
         request: &RawRequest,
     ) -> bool {
         let shape = Shape::of(resolved.spec, &request.iter().collect::<Vec<_>>());
-        let Some((shape, client)) = shape.zip(self.clients.get(asker.client)) else { return false };
+        let Some((shape, client)) = shape.zip(base.clients.get(asker.client)) else { return false };
         let phase =
             if shape.peek.is_some() { Phase::Probing { is_first: true } } else { Phase::Reading };
         let wait = Wait {
@@ -162,26 +170,25 @@ impl WorkerCore {
             },
             shape,
             db: client.db,
-            flags: client.frame_flags(self.settings.compatibility),
-            begun_us: self.now_us,
+            flags: client.frame_flags(base.settings.compatibility),
+            begun_us: base.now_us,
             phase,
             round: 0,
             requests: Vec::new(),
             answers: Vec::new(),
         };
-        self.ask_each_key(wait, phase);
+        self.ask_each_key(base, wait, phase);
         true
     }
 
     /// Begins a phase with one request for each key.
-    fn ask_each_key(&mut self, mut wait: Wait, phase: Phase) {
-        let seconds = match wait.left_us(self.now_us) {
-            None if phase == Phase::Peeking => return self.end_wait(&wait, &wait.null()),
+    fn ask_each_key(&mut self, base: &mut Base, mut wait: Wait, phase: Phase) {
+        let seconds = match wait.left_us(base.now_us) {
+            None if phase == Phase::Peeking => return end_wait(base, &wait, &wait.null()),
             left_us => (left_us.unwrap_or(0) as f64 / 1e6).to_string(),
         };
-        self.cross_shard.waits.rounds = self.cross_shard.waits.rounds.wrapping_add(1);
-        (wait.phase, wait.round, wait.requests) =
-            (phase, self.cross_shard.waits.rounds, Vec::new());
+        self.rounds = self.rounds.wrapping_add(1);
+        (wait.phase, wait.round, wait.requests) = (phase, self.rounds, Vec::new());
         let Wait { asker, round, db, flags, .. } = wait;
         let keys = wait.shape.keys.clone();
         for at in keys.clone() {
@@ -197,45 +204,45 @@ impl WorkerCore {
                     (WRITE_COMMAND, encoded(&words.chain([key, id]).collect::<Vec<_>>()))
                 }
             };
-            let slot = self.settings.colocation_rules.slot_of(db, key);
-            let Some(shard) = self.upstream.map().shard_of(slot) else {
-                return self.end_wait(&wait, &respond::error_bytes(respond::SLOT_NOT_SERVED));
+            let slot = base.settings.colocation_rules.slot_of(db, key);
+            let Some(shard) = base.upstream.map().shard_of(slot) else {
+                return end_wait(base, &wait, &respond::error_bytes(respond::SLOT_NOT_SERVED));
             };
             let depends_on =
-                self.clients.get(asker.client).map_or(Handle::NOWHERE, |it| it.last_write(shard));
+                base.clients.get(asker.client).map_or(Handle::NOWHERE, |it| it.last_write(shard));
             let owner = Owner::Wait { round, part: (at - keys.start) as u32, asker };
             let command = stats::NO_COMMAND;
             let draft = Draft { owner, kind, flags, db, slot, shard, depends_on, command, body };
-            wait.requests.push(self.upstream.submit(draft));
+            wait.requests.push(base.upstream.submit(draft));
         }
         wait.answers = vec![None; keys.len()];
         let may_block = phase == Phase::Peeking || phase == Phase::Reading;
-        if let Some(client) = self.clients.get_mut(asker.client) {
+        if let Some(client) = base.clients.get_mut(asker.client) {
             // Whatever ends the wait of one ends that of all.
             client.blocked = wait.requests.first().copied().filter(|_| may_block);
         }
-        self.cross_shard.waits.all.insert(asker.client, wait);
+        self.all.insert(asker.client, wait);
     }
 
     /// The request for one key is answered.
-    pub(crate) fn wait_answered(
+    pub(super) fn key_answered(
         &mut self,
+        base: &mut Base,
         client: ClientIndex,
         round: u32,
         part: usize,
         payload: &[u8],
-    ) {
-        let waits = &mut self.cross_shard.waits.all;
-        let Some(wait) = waits.get_mut(&client).filter(|wait| wait.round == round) else { return };
+    ) -> Option<Pop> {
+        let wait = self.all.get_mut(&client).filter(|wait| wait.round == round)?;
         let is_first = wait.answers.iter().all(Option::is_none);
         wait.answers[part] = Some(Bytes::copy_from_slice(payload));
         if wait.phase == Phase::Reading && is_first {
             for request in &wait.requests {
-                self.upstream.unblock_now_or_when_blocked(*request, UnblockReason::Released);
+                base.upstream.unblock_now_or_when_blocked(*request, UnblockReason::Released);
             }
         }
         let is_over = wait.phase == Phase::Peeking || wait.answers.iter().all(Option::is_some);
-        let Some(mut wait) = is_over.then(|| waits.remove(&client)).flatten() else { return };
+        let mut wait = is_over.then(|| self.all.remove(&client))??;
         let error = wait.answers.iter().flatten().find(|it| it.starts_with(b"-")).cloned();
         match (wait.phase, error) {
             // A rule has taken a stream elsewhere.
@@ -247,91 +254,95 @@ impl WorkerCore {
                     .all(|it| is_null(it) || respond::is_outdated(it))
                     && respond::is_outdated(&error) =>
             {
-                self.ask_each_key(wait, Phase::Reading);
+                self.ask_each_key(base, wait, Phase::Reading);
             }
-            (Phase::Reading, _) => self.end_wait(&wait, &wait.entries()),
+            (Phase::Reading, _) => end_wait(base, &wait, &wait.entries()),
             (_, Some(error)) if error.starts_with(b"-OUTCOMEUNKNOWN") => {
-                self.end_wait(&wait, &respond::error_bytes(respond::SHARD_DOWN));
+                end_wait(base, &wait, &respond::error_bytes(respond::SHARD_DOWN));
             }
             (_, Some(error)) if !respond::is_outdated(&error) && !respond::is_lost(&error) => {
-                self.end_wait(&wait, &error);
+                end_wait(base, &wait, &error);
             }
-            (Phase::Probing { is_first }, None) => self.try_pop(wait, is_first),
-            _ if is_null(payload) => self.end_wait(&wait, payload),
+            (Phase::Probing { is_first }, None) => return self.try_pop(base, wait, is_first),
+            _ if is_null(payload) => end_wait(base, &wait, payload),
             (phase, _) => {
-                self.drop_requests(&wait);
+                drop_requests(base, &wait);
                 wait.requests.clear();
                 let is_first = phase == Phase::Probing { is_first: true };
-                self.ask_each_key(wait, Phase::Probing { is_first });
+                self.ask_each_key(base, wait, Phase::Probing { is_first });
             }
         }
+        None
     }
 
     /// After the probe.
-    fn try_pop(&mut self, mut wait: Wait, is_first: bool) {
+    fn try_pop(&mut self, base: &mut Base, mut wait: Wait, is_first: bool) -> Option<Pop> {
         let all = wait.shape.keys.len();
         let count = match wait.answers.iter().position(|it| it.as_deref() == Some(b":1\r\n")) {
             Some(found) => found + 1,
             None if wait.shape.timeout.is_none() => all,
             None if is_first => 1,
-            None => return self.ask_each_key(wait, Phase::Peeking),
+            None => {
+                self.ask_each_key(base, wait, Phase::Peeking);
+                return None;
+            }
         };
         let (asker, args) = (wait.asker, wait.request.iter().collect::<Vec<_>>());
         // Its user may have lost the right while it waited.
-        let user = self.clients.get(asker.client).map(|client| &client.account.user);
+        let user = base.clients.get(asker.client).map(|client| &client.account.user);
         if user.is_none_or(|it| it.check_paying(wait.resolved.spec, &args, &mut |_| true).is_err())
         {
-            return self.end_wait(&wait, &wait.null());
+            end_wait(base, &wait, &wait.null());
+            return None;
         }
-        let slot = self
+        let slot = base
             .settings
             .colocation_rules
             .slot_of(wait.db, args[wait.shape.keys.start + count - 1]);
-        let Some(work) = self.work_of(asker.client, vec![wait.with_keys(count)], true) else {
-            return;
-        };
+        let command = wait.with_keys(count);
         wait.phase = Phase::Trying { has_all_keys: count == all };
-        self.cross_shard.waits.all.insert(asker.client, wait);
-        self.begin_transaction(asker, Purpose::Wait, work, self.upstream.map().shard_of(slot));
+        self.all.insert(asker.client, wait);
+        Some(Pop { asker, command, home: base.upstream.map().shard_of(slot) })
     }
 
     /// The transaction of [`Self::try_pop`] has ended.
-    pub(super) fn pop_answered(&mut self, asker: Asker, reply: &[u8]) {
-        let mut own = self
-            .cross_shard
-            .waits
-            .all
-            .extract_if(asker.client..=asker.client, |_, it| it.asker == asker);
+    pub(super) fn pop_answered(&mut self, base: &mut Base, asker: Asker, reply: &[u8]) {
+        let mut own = self.all.extract_if(asker.client..=asker.client, |_, it| it.asker == asker);
         let Some((_, wait)) = own.next() else { return };
         drop(own);
         match (is_null(reply), wait.shape.timeout, wait.phase) {
             (false, ..) | (_, None, Phase::Trying { has_all_keys: true }) => {
-                self.end_wait(&wait, reply)
+                end_wait(base, &wait, reply)
             }
-            (_, None, _) => self.ask_each_key(wait, Phase::Probing { is_first: false }),
-            (_, Some(_), _) => self.ask_each_key(wait, Phase::Peeking),
-        }
-    }
-
-    fn end_wait(&mut self, wait: &Wait, reply: &[u8]) {
-        self.drop_requests(wait);
-        self.stats.count_answer(wait.resolved.index, self.now_us - wait.begun_us, reply);
-        if self.clients.is_connected(wait.asker) {
-            self.clients.answer(wait.asker.client, wait.asker.reply, reply);
-        }
-    }
-
-    fn drop_requests(&mut self, wait: &Wait) {
-        if matches!(wait.phase, Phase::Peeking | Phase::Reading) {
-            wait.requests.iter().for_each(|request| self.upstream.abandon_blocked(*request));
+            (_, None, _) => self.ask_each_key(base, wait, Phase::Probing { is_first: false }),
+            (_, Some(_), _) => self.ask_each_key(base, wait, Phase::Peeking),
         }
     }
 
     /// The client of a blocking command has left: nothing may be taken for it from now on.
-    pub(crate) fn abandon_blocked(&mut self, client: ClientIndex, request: Option<Handle>) {
-        match self.cross_shard.waits.all.remove(&client) {
-            Some(wait) => self.drop_requests(&wait),
-            None => request.into_iter().for_each(|it| self.upstream.abandon_blocked(it)),
+    pub(crate) fn abandon_blocked(
+        &mut self,
+        base: &mut Base,
+        client: ClientIndex,
+        request: Option<Handle>,
+    ) {
+        match self.all.remove(&client) {
+            Some(wait) => drop_requests(base, &wait),
+            None => request.into_iter().for_each(|it| base.upstream.abandon_blocked(it)),
         }
+    }
+}
+
+fn end_wait(base: &mut Base, wait: &Wait, reply: &[u8]) {
+    drop_requests(base, wait);
+    base.stats.count_answer(wait.resolved.index, base.now_us - wait.begun_us, reply);
+    if base.clients.is_connected(wait.asker) {
+        base.clients.answer(wait.asker.client, wait.asker.reply, reply);
+    }
+}
+
+fn drop_requests(base: &mut Base, wait: &Wait) {
+    if matches!(wait.phase, Phase::Peeking | Phase::Reading) {
+        wait.requests.iter().for_each(|request| base.upstream.abandon_blocked(*request));
     }
 }

@@ -23,7 +23,7 @@ pub(super) fn acl(
 ) {
     match request.arg(1).to_ascii_lowercase().as_slice() {
         b"whoami" => {
-            let name = core.clients.get(index).map(|client| client.account.name.clone());
+            let name = core.base.clients.get(index).map(|client| client.account.name.clone());
             encode::bulk(out, &text::bytes(&name.unwrap_or_default()));
         }
         b"users" => {
@@ -43,7 +43,14 @@ pub(super) fn acl(
         b"setuser" => match changed_user(core, request) {
             Ok(None) => encode::ok(out),
             Ok(Some(change)) => {
-                core.propose(index, request, Change::Users(vec![change]), encode::OK.to_vec(), out);
+                core.proposals.propose(
+                    &mut core.base,
+                    index,
+                    request,
+                    Change::Users(vec![change]),
+                    encode::OK.to_vec(),
+                    out,
+                );
             }
             Err(text) => encode::error(out, &text),
         },
@@ -64,7 +71,7 @@ const NO_FILE: &str = "ERR This Redis instance is not configured to use an ACL f
                        store users in the Redis configuration.";
 
 fn get_user(core: &WorkerCore, index: ClientIndex, name: &[u8], out: &mut BytesMut) {
-    let resp3 = core.clients.get(index).is_some_and(|client| client.resp3);
+    let resp3 = core.base.clients.get(index).is_some_and(|client| client.resp3);
     let Some(account) = core.users.get(&text::of(name)) else { return encode::null(out, resp3) };
     let user = &account.user;
     encode::map(out, 6, resp3);
@@ -112,14 +119,16 @@ fn changed_user(core: &mut WorkerCore, request: &RawRequest) -> Result<Option<Us
     check(words.iter().map(|word| count_rules(word)).sum())?;
     // A category is looked for in all commands.
     let categories: usize = words.iter().map(|word| word.matches('@').take(1000).count()).sum();
-    core.local_work += 3000 * categories + 10 * core.users.stored_rules(&name).len();
+    core.base
+        .allowance
+        .add_local_work(3000 * categories + 10 * core.users.stored_rules(&name).len());
     let rules = merge_selectors(&words).map_err(|first| {
         format!("ERR Unmatched parenthesis in acl selector starting at '{first}'.")
     })?;
     let present = core.users.get(&name).map(|account| acl::User::clone(&account.user));
     let known = present.is_some();
     let mut user = present.unwrap_or_default();
-    if !known && core.settings.acl_pubsub_default == NewUsersChannels::All {
+    if !known && core.base.settings.acl_pubsub_default == NewUsersChannels::All {
         user.apply("allchannels").expect("a new user takes any rule that exists");
     }
     let check_login =
@@ -169,7 +178,7 @@ fn delete_users(
     }
     let mut answer = Vec::new();
     encode::integer(&mut answer, changes.len() as i64);
-    core.propose(index, request, Change::Users(changes), answer, out);
+    core.proposals.propose(&mut core.base, index, request, Change::Users(changes), answer, out);
 }
 
 /// ACL DRYRUN user command [arg …]
@@ -187,7 +196,7 @@ fn dry_run(core: &mut WorkerCore, request: &RawRequest, out: &mut BytesMut) {
         return encode::error(out, &command::arity_error(spec));
     }
     let (found, steps) = account.check(spec, &args);
-    core.local_work += steps;
+    core.base.allowance.add_local_work(steps);
     match found {
         Ok(()) => encode::ok(out),
         Err(denied) => {
@@ -236,14 +245,14 @@ fn generate(core: &mut WorkerCore, request: &RawRequest, out: &mut BytesMut) {
         );
         return encode::error(out, &text);
     }
-    encode::bulk(out, core.generate_password(bits).as_bytes());
+    encode::bulk(out, core.users.generate_password(&core.base, bits).as_bytes());
 }
 
 /// ACL LOG [count | RESET]
 fn log(core: &mut WorkerCore, index: ClientIndex, request: &RawRequest, out: &mut BytesMut) {
     const COUNT_DEFAULT: usize = 10;
     let mut count = COUNT_DEFAULT;
-    let known = core.clients.get(index).map(|client| client.resp3);
+    let known = core.base.clients.get(index).map(|client| client.resp3);
     // Another worker's client says so at the end (`other_workers::in_resp3`).
     let other = known.is_none()
         && request.arg(request.len() - 1) == crate::core::commands::other_workers::RESP3;
@@ -262,7 +271,7 @@ fn log(core: &mut WorkerCore, index: ClientIndex, request: &RawRequest, out: &mu
         }
     }
     let resp3 = known.unwrap_or(other);
-    let entries = &core.refusals.entries;
+    let entries = core.refusals.entries();
     encode::array(out, entries.len().min(count));
     for entry in entries.iter().take(count) {
         encode::map(out, 10, resp3);
@@ -280,7 +289,7 @@ fn log(core: &mut WorkerCore, index: ClientIndex, request: &RawRequest, out: &mu
         text(out, "object", &entry.object);
         text(out, "username", &text::bytes(&entry.user));
         encode::bulk(out, b"age-seconds");
-        let age_ms = core.unix_us.saturating_sub(entry.created_us) / 1000;
+        let age_ms = core.base.unix_us.saturating_sub(entry.created_us) / 1000;
         encode::double(out, age_ms as f64 / 1000.0, resp3);
         text(out, "client-info", &text::bytes(&entry.client));
         integer(out, "entry-id", entry.id);

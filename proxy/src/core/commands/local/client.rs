@@ -2,7 +2,9 @@
 
 use super::connection::{check_label, help, unknown_subcommand};
 use super::{is_word, number};
+use crate::core::base::Base;
 use crate::core::clients::{Client, ReplyMode};
+use crate::core::commands::pause::unpause;
 use crate::core::commands::tracking;
 use crate::core::index::ClientIndex;
 use crate::core::{WorkerCore, respond};
@@ -23,34 +25,43 @@ pub(super) fn client(
 ) {
     let sub = request.arg(1).to_ascii_lowercase();
     match sub.as_slice() {
-        b"id" => encode::integer(out, core.clients.get(index).map_or(0, |c| c.id as i64)),
-        b"getname" => get_name(core, index, out),
-        b"setname" => set_name(core, index, request.arg(2), out),
-        b"setinfo" => set_info(core, index, request, out),
+        b"id" => encode::integer(out, core.base.clients.get(index).map_or(0, |c| c.id as i64)),
+        b"getname" => get_name(&core.base, index, out),
+        b"setname" => set_name(&mut core.base, index, request.arg(2), out),
+        b"setinfo" => set_info(&mut core.base, index, request, out),
         b"info" => {
-            encode::bulk(out, &text::bytes(&core.describe_client(index)));
+            encode::bulk(out, &text::bytes(&describe_client(&core.base, index)));
         }
-        b"list" => list(core, index, request, out),
+        b"list" => list(&mut core.base, index, request, out),
         b"kill" => kill(core, index, request, out),
-        b"no-evict" | b"no-touch" => set_flag(core, index, request, out),
-        b"reply" => reply(core, index, request, out),
+        b"no-evict" | b"no-touch" => set_flag(&mut core.base, index, request, out),
+        b"reply" => reply(&mut core.base, index, request, out),
         b"pause" => pause(core, request, out),
         b"unpause" => {
-            core.unpause();
+            unpause(&mut core.base);
             encode::ok(out);
         }
         b"unblock" => unblock(core, request, out),
-        b"getredir" => tracking::redirection(core, index, out),
-        b"trackinginfo" => tracking::tracking_info(core, index, out),
-        b"tracking" => tracking::tracking(core, index, request, out),
-        b"caching" => tracking::caching(core, index, request, out),
+        b"getredir" => tracking::redirection(&core.base, index, out),
+        b"trackinginfo" => tracking::tracking_info(&core.base, index, out),
+        b"tracking" => match core.tracking.set_tracking(
+            &mut core.base,
+            &mut core.pubsub,
+            index,
+            request,
+            false,
+        ) {
+            Ok(()) => encode::ok(out),
+            Err(text) => encode::error(out, &text),
+        },
+        b"caching" => tracking::caching(&mut core.base, index, request, out),
         b"help" => help(out, HELP),
         _ => unknown_subcommand("client", request, out),
     }
 }
 
-fn get_name(core: &WorkerCore, index: ClientIndex, out: &mut BytesMut) {
-    let Some(client) = core.clients.get(index) else { return };
+fn get_name(base: &Base, index: ClientIndex, out: &mut BytesMut) {
+    let Some(client) = base.clients.get(index) else { return };
     if client.name().is_empty() {
         encode::null(out, client.resp3);
     } else {
@@ -58,22 +69,22 @@ fn get_name(core: &WorkerCore, index: ClientIndex, out: &mut BytesMut) {
     }
 }
 
-fn set_name(core: &mut WorkerCore, index: ClientIndex, name: &[u8], out: &mut BytesMut) {
+fn set_name(base: &mut Base, index: ClientIndex, name: &[u8], out: &mut BytesMut) {
     if let Err(text) = check_label("Client names", name) {
         return encode::error(out, &text);
     }
-    if let Some(client) = core.clients.get_mut(index) {
+    if let Some(client) = base.clients.get_mut(index) {
         client.labels_mut().name = name.to_vec();
     }
     encode::ok(out);
 }
 
-fn set_info(core: &mut WorkerCore, index: ClientIndex, request: &RawRequest, out: &mut BytesMut) {
+fn set_info(base: &mut Base, index: ClientIndex, request: &RawRequest, out: &mut BytesMut) {
     let (attribute, value) = (request.arg(2), request.arg(3));
     if let Err(text) = check_label(&text::of(attribute), value) {
         return encode::error(out, &text);
     }
-    let Some(client) = core.clients.get_mut(index) else { return };
+    let Some(client) = base.clients.get_mut(index) else { return };
     if is_word(attribute, "lib-name") {
         client.labels_mut().lib_name = value.to_vec();
     } else if is_word(attribute, "lib-ver") {
@@ -86,7 +97,7 @@ fn set_info(core: &mut WorkerCore, index: ClientIndex, request: &RawRequest, out
 }
 
 /// CLIENT LIST [TYPE type | ID id …]
-fn list(core: &mut WorkerCore, index: ClientIndex, request: &RawRequest, out: &mut BytesMut) {
+fn list(base: &mut Base, index: ClientIndex, request: &RawRequest, out: &mut BytesMut) {
     let mut wanted: Option<BTreeSet<u64>> = None;
     let mut subscribers = None;
     if request.len() > 2 {
@@ -113,16 +124,16 @@ fn list(core: &mut WorkerCore, index: ClientIndex, request: &RawRequest, out: &m
             return encode::error(out, respond::SYNTAX);
         }
     }
-    core.local_work += 4 * core.clients.len();
+    base.allowance.add_local_work(4 * base.clients.len());
     let mut text = String::new();
-    for (other, client) in core.clients.iter() {
+    for (other, client) in base.clients.iter() {
         if wanted.as_ref().is_none_or(|ids| ids.contains(&client.id))
             && subscribers.is_none_or(|wanted| wanted == client.is_subscriber())
         {
-            text.push_str(&core.describe_client(other));
+            text.push_str(&describe_client(base, other));
         }
     }
-    let resp3 = core.clients.get(index).is_some_and(|client| client.resp3);
+    let resp3 = base.clients.get(index).is_some_and(|client| client.resp3);
     encode::verbatim(out, b"txt", &text::bytes(&text), resp3);
 }
 
@@ -209,33 +220,34 @@ fn kill(core: &mut WorkerCore, index: ClientIndex, request: &RawRequest, out: &m
 }
 
 fn kill_matching(core: &mut WorkerCore, index: ClientIndex, filter: &Filter, skip_me: bool) -> i64 {
-    let now_us = core.now_us;
-    core.local_work += 50 * core.clients.len();
+    let now_us = core.base.now_us;
+    core.base.allowance.add_local_work(50 * core.base.clients.len());
     let targets: Vec<ClientIndex> = core
+        .base
         .clients
         .iter()
         .filter(|(other, client)| !(skip_me && *other == index) && filter.matches(client, now_us))
         .map(|(other, _)| other)
         .collect();
     for &target in &targets {
-        if let Some(client) = core.clients.get_mut(target) {
+        if let Some(client) = core.base.clients.get_mut(target) {
             client.quitting = true;
         }
         // Who names itself still gets the reply.
         if target != index {
             core.dismiss(target);
         }
-        core.clients.mark(target);
+        core.base.clients.mark(target);
     }
     targets.len() as i64
 }
 
-fn set_flag(core: &mut WorkerCore, index: ClientIndex, request: &RawRequest, out: &mut BytesMut) {
+fn set_flag(base: &mut Base, index: ClientIndex, request: &RawRequest, out: &mut BytesMut) {
     let on = is_word(request.arg(2), "on");
     if !on && !is_word(request.arg(2), "off") {
         return encode::error(out, respond::SYNTAX);
     }
-    if let Some(client) = core.clients.get_mut(index) {
+    if let Some(client) = base.clients.get_mut(index) {
         if is_word(request.arg(1), "no-evict") {
             client.no_evict = on;
         } else {
@@ -245,8 +257,8 @@ fn set_flag(core: &mut WorkerCore, index: ClientIndex, request: &RawRequest, out
     encode::ok(out);
 }
 
-fn reply(core: &mut WorkerCore, index: ClientIndex, request: &RawRequest, out: &mut BytesMut) {
-    let Some(client) = core.clients.get_mut(index) else { return };
+fn reply(base: &mut Base, index: ClientIndex, request: &RawRequest, out: &mut BytesMut) {
+    let Some(client) = base.clients.get_mut(index) else { return };
     if is_word(request.arg(2), "on") {
         client.reply_mode = ReplyMode::On;
         encode::ok(out);
@@ -274,11 +286,15 @@ fn pause(core: &mut WorkerCore, request: &RawRequest, out: &mut BytesMut) {
         4 if is_word(request.arg(3), "all") => false,
         _ => return encode::error(out, "ERR CLIENT PAUSE mode must be WRITE or ALL"),
     };
-    let until_us = core.now_us.saturating_add(milliseconds.saturating_mul(1000));
+    let until_us = core.base.now_us.saturating_add(milliseconds.saturating_mul(1000));
     // A pause never shortens or eases the one that goes on.
-    let (known_us, known_writes_only) =
-        core.clients.pause.filter(|(until_us, _)| *until_us > core.now_us).unwrap_or((0, true));
-    core.clients.pause = Some((until_us.max(known_us), writes_only && known_writes_only));
+    let (known_us, known_writes_only) = core
+        .base
+        .clients
+        .pause
+        .filter(|(until_us, _)| *until_us > core.base.now_us)
+        .unwrap_or((0, true));
+    core.base.clients.pause = Some((until_us.max(known_us), writes_only && known_writes_only));
     core.readonly_functions.forget();
     // The data stay as they are meanwhile.
     core.pubsub.set_flag(Topic::Pause, true);
@@ -298,106 +314,103 @@ fn unblock(core: &mut WorkerCore, request: &RawRequest, out: &mut BytesMut) {
     let Some(id) = number(request.arg(2)) else {
         return encode::error(out, respond::NOT_AN_INTEGER);
     };
-    let done = core.clients.by_id(id).is_some_and(|target| {
-        match core.clients.get(target).and_then(|client| client.blocked) {
-            Some(handle) => core.upstream.unblock(handle, reason),
+    let done = core.base.clients.by_id(id).is_some_and(|target| {
+        match core.base.clients.get(target).and_then(|client| client.blocked) {
+            Some(handle) => core.base.upstream.unblock(handle, reason),
             None => {
                 let text = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
                 let error = (reason == UnblockReason::Error).then(|| respond::error_bytes(text));
-                core.end_replication_wait(target, error)
+                core.inquiries.end_replication_wait(&mut core.base, target, error)
             }
         }
     });
     encode::integer(out, i64::from(done));
 }
 
-impl WorkerCore {
-    /// The client's line of CLIENT LIST.
-    pub(in crate::core) fn describe_client(&self, index: ClientIndex) -> String {
-        let Some(client) = self.clients.get(index) else { return String::new() };
-        let labels = client.labels.as_deref();
-        let text = |bytes: Option<&Vec<u8>>| {
-            bytes.map_or(String::new(), |bytes| text::of(bytes).into_owned())
-        };
-        let mut flags = String::new();
-        if client.is_subscriber() {
-            flags.push('P');
-        }
-        if client.tracking.is_some() {
-            flags.push('t');
-        }
-        if client.monitor {
-            flags.push('O');
-        }
-        if client.transaction.is_some() {
-            flags.push('x');
-        }
-        if client.is_blocked() {
-            flags.push('b');
-        }
-        if client.closing {
-            flags.push('c');
-        }
-        if client.no_evict {
-            flags.push('e');
-        }
-        if client.no_touch {
-            flags.push('T');
-        }
-        if flags.is_empty() {
-            flags.push('N');
-        }
-        let mut line = String::new();
-        let command = client.last_command.map_or("NULL", |spec| spec.name);
-        let multi = client.transaction.as_ref().map_or(-1, |t| t.len() as i64);
-        let watch = match self.settings.compatibility {
-            Edition::Redis72 => String::new(),
-            _ => format!(" watch={}", client.watched_keys()),
-        };
-        let buffers = client.buffers();
-        let multi_mem = client.transaction.as_ref().map_or(0, |t| t.len_bytes());
-        // Writing to a String cannot fail.
-        let _ = writeln!(
-            line,
-            "id={} addr={} laddr={} fd=0 name={} age={} idle={} flags={} db={} sub={} psub={} ssub={} \
-             multi={}{watch} qbuf={} qbuf-free={} argv-mem={} multi-mem={multi_mem} rbs={} rbp={} obl={} \
-             oll={} omem={} tot-mem={} events=r cmd={} user={} redir={} resp={} lib-name={} lib-ver={}",
-            client.id,
-            client.addr,
-            client.local_addr,
-            text(labels.map(|l| &l.name)),
-            (self.now_us - client.created_us) / 1_000_000,
-            (self.now_us - client.active_us) / 1_000_000,
-            flags,
-            client.db,
-            client.subscribed(Topic::Channel),
-            client.subscribed(Topic::Pattern),
-            client.subscribed(Topic::ShardChannel),
-            multi,
-            buffers.input,
-            buffers.input_free,
-            buffers.parked,
-            buffers.output_size,
-            buffers.output_size,
-            buffers.output,
-            buffers.replies,
-            buffers.replies_bytes,
-            size_of::<Client>()
-                + buffers.input
-                + buffers.input_free
-                + buffers.parked
-                + buffers.output_size
-                + buffers.replies_bytes
-                + multi_mem,
-            command,
-            client.account.name,
-            client.redirection(),
-            if client.resp3 { 3 } else { 2 },
-            text(labels.map(|l| &l.lib_name)),
-            text(labels.map(|l| &l.lib_version)),
-        );
-        line
+/// The client's line of CLIENT LIST.
+pub(crate) fn describe_client(base: &Base, index: ClientIndex) -> String {
+    let Some(client) = base.clients.get(index) else { return String::new() };
+    let labels = client.labels.as_deref();
+    let text =
+        |bytes: Option<&Vec<u8>>| bytes.map_or(String::new(), |bytes| text::of(bytes).into_owned());
+    let mut flags = String::new();
+    if client.is_subscriber() {
+        flags.push('P');
     }
+    if client.tracking.is_some() {
+        flags.push('t');
+    }
+    if client.monitor {
+        flags.push('O');
+    }
+    if client.transaction.is_some() {
+        flags.push('x');
+    }
+    if client.is_blocked() {
+        flags.push('b');
+    }
+    if client.closing {
+        flags.push('c');
+    }
+    if client.no_evict {
+        flags.push('e');
+    }
+    if client.no_touch {
+        flags.push('T');
+    }
+    if flags.is_empty() {
+        flags.push('N');
+    }
+    let mut line = String::new();
+    let command = client.last_command.map_or("NULL", |spec| spec.name);
+    let multi = client.transaction.as_ref().map_or(-1, |t| t.len() as i64);
+    let watch = match base.settings.compatibility {
+        Edition::Redis72 => String::new(),
+        _ => format!(" watch={}", client.watched_keys()),
+    };
+    let buffers = client.buffers();
+    let multi_mem = client.transaction.as_ref().map_or(0, |t| t.len_bytes());
+    // Writing to a String cannot fail.
+    let _ = writeln!(
+        line,
+        "id={} addr={} laddr={} fd=0 name={} age={} idle={} flags={} db={} sub={} psub={} ssub={} \
+         multi={}{watch} qbuf={} qbuf-free={} argv-mem={} multi-mem={multi_mem} rbs={} rbp={} obl={} \
+         oll={} omem={} tot-mem={} events=r cmd={} user={} redir={} resp={} lib-name={} lib-ver={}",
+        client.id,
+        client.addr,
+        client.local_addr,
+        text(labels.map(|l| &l.name)),
+        (base.now_us - client.created_us) / 1_000_000,
+        (base.now_us - client.active_us) / 1_000_000,
+        flags,
+        client.db,
+        client.subscribed(Topic::Channel),
+        client.subscribed(Topic::Pattern),
+        client.subscribed(Topic::ShardChannel),
+        multi,
+        buffers.input,
+        buffers.input_free,
+        buffers.parked,
+        buffers.output_size,
+        buffers.output_size,
+        buffers.output,
+        buffers.replies,
+        buffers.replies_bytes,
+        size_of::<Client>()
+            + buffers.input
+            + buffers.input_free
+            + buffers.parked
+            + buffers.output_size
+            + buffers.replies_bytes
+            + multi_mem,
+        command,
+        client.account.name,
+        client.redirection(),
+        if client.resp3 { 3 } else { 2 },
+        text(labels.map(|l| &l.lib_name)),
+        text(labels.map(|l| &l.lib_version)),
+    );
+    line
 }
 
 const HELP: &[&str] = &[

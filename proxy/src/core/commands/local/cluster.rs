@@ -3,6 +3,7 @@
 
 use super::connection::{help, unknown_subcommand};
 use crate::core::WorkerCore;
+use crate::core::base::Base;
 use crate::core::index::ClientIndex;
 use bytes::BytesMut;
 use holdfast_proto::command;
@@ -16,17 +17,18 @@ pub(super) fn cluster(
     request: &RawRequest,
     out: &mut BytesMut,
 ) {
-    let resp3 = core.clients.get(index).is_some_and(|client| client.resp3);
+    let resp3 = core.base.clients.get(index).is_some_and(|client| client.resp3);
     match request.arg(1).to_ascii_lowercase().as_slice() {
-        b"slots" => slots(core, index, out),
-        b"shards" => shards(core, resp3, out),
-        b"nodes" => encode::verbatim(out, b"txt", nodes(core, index).as_bytes(), resp3),
-        b"info" => encode::verbatim(out, b"txt", info(core).as_bytes(), resp3),
+        b"slots" => slots(&core.base, index, out),
+        b"shards" => shards(&core.base, resp3, out),
+        b"nodes" => encode::verbatim(out, b"txt", nodes(&core.base, index).as_bytes(), resp3),
+        b"info" => encode::verbatim(out, b"txt", info(&core.base).as_bytes(), resp3),
         b"keyslot" => {
-            let slot = core.settings.colocation_rules.slot_of(core.db_of(index), request.arg(2));
+            let slot =
+                core.base.settings.colocation_rules.slot_of(core.base.db_of(index), request.arg(2));
             encode::integer(out, i64::from(slot.get()));
         }
-        b"myid" | b"myshardid" => encode::bulk(out, core.cluster_node_id().as_bytes()),
+        b"myid" | b"myshardid" => encode::bulk(out, cluster_node_id(&core.base).as_bytes()),
         b"links" => encode::array(out, 0),
         b"help" => help(out, CLUSTER_HELP),
         _ if command::lookup(b"cluster")
@@ -38,19 +40,19 @@ pub(super) fn cluster(
     }
 }
 
-fn slots(core: &WorkerCore, index: ClientIndex, out: &mut BytesMut) {
+fn slots(base: &Base, index: ClientIndex, out: &mut BytesMut) {
     encode::array(out, 1);
     encode::array(out, 3);
     encode::integer(out, 0);
     encode::integer(out, i64::from(SLOT_COUNT) - 1);
     encode::array(out, 4);
-    encode::bulk(out, core.config.announce_host.as_bytes());
-    encode::integer(out, i64::from(core.announced_port(index)));
-    encode::bulk(out, core.cluster_node_id().as_bytes());
+    encode::bulk(out, base.config.announce_host.as_bytes());
+    encode::integer(out, i64::from(announced_port(base, index)));
+    encode::bulk(out, cluster_node_id(base).as_bytes());
     encode::array(out, 0);
 }
 
-fn shards(core: &WorkerCore, resp3: bool, out: &mut BytesMut) {
+fn shards(base: &Base, resp3: bool, out: &mut BytesMut) {
     let text = |out: &mut BytesMut, key: &str, value: &str| {
         encode::bulk(out, key.as_bytes());
         encode::bulk(out, value.as_bytes());
@@ -63,38 +65,38 @@ fn shards(core: &WorkerCore, resp3: bool, out: &mut BytesMut) {
     encode::integer(out, i64::from(SLOT_COUNT) - 1);
     encode::bulk(out, b"nodes");
     encode::array(out, 1);
-    let (tls, plain) = (core.config.tls_port, core.config.plain_port);
+    let (tls, plain) = (base.config.tls_port, base.config.plain_port);
     let ports = usize::from(tls != 0) + usize::from(plain != 0);
     encode::map(out, 6 + ports, resp3);
-    text(out, "id", &core.cluster_node_id());
+    text(out, "id", &cluster_node_id(base));
     if plain != 0 {
         encode::bulk(out, b"port");
-        encode::integer(out, i64::from(core.config.announce_plain_port));
+        encode::integer(out, i64::from(base.config.announce_plain_port));
     }
     if tls != 0 {
         encode::bulk(out, b"tls-port");
-        encode::integer(out, i64::from(core.config.announce_port));
+        encode::integer(out, i64::from(base.config.announce_port));
     }
-    text(out, "ip", &core.config.announce_host);
-    text(out, "endpoint", &core.config.announce_host);
+    text(out, "ip", &base.config.announce_host);
+    text(out, "endpoint", &base.config.announce_host);
     text(out, "role", "master");
     encode::bulk(out, b"replication-offset");
     encode::integer(out, 0);
     text(out, "health", "online");
 }
 
-fn nodes(core: &WorkerCore, index: ClientIndex) -> String {
-    let (host, port) = (&core.config.announce_host, core.announced_port(index));
+fn nodes(base: &Base, index: ClientIndex) -> String {
+    let (host, port) = (&base.config.announce_host, announced_port(base, index));
     format!(
         "{} {host}:{port}@{port} myself,master - 0 0 1 connected 0-{}\n",
-        core.cluster_node_id(),
+        cluster_node_id(base),
         SLOT_COUNT - 1
     )
 }
 
-fn info(core: &WorkerCore) -> String {
-    let shards = core.upstream.map().serving_shards().len();
-    let version = core.upstream.map().version;
+fn info(base: &Base) -> String {
+    let shards = base.upstream.map().serving_shards().len();
+    let version = base.upstream.map().version;
     let mut text = String::new();
     let state = if shards == 0 { "fail" } else { "ok" };
     // Writing to a String cannot fail.
@@ -109,32 +111,30 @@ fn info(core: &WorkerCore) -> String {
     text
 }
 
-impl WorkerCore {
-    /// The port where a client finds what it speaks: TLS, or not.
-    pub(super) fn announced_port(&self, index: ClientIndex) -> u16 {
-        let config = &self.config;
-        if config.tls_port != 0 && !self.speaks_tls(index) {
-            config.announce_plain_port
-        } else {
-            config.announce_port
-        }
+/// The port where a client finds what it speaks: TLS, or not.
+pub(super) fn announced_port(base: &Base, index: ClientIndex) -> u16 {
+    let config = &base.config;
+    if config.tls_port != 0 && !speaks_tls(base, index) {
+        config.announce_plain_port
+    } else {
+        config.announce_port
     }
+}
 
-    pub(super) fn speaks_tls(&self, index: ClientIndex) -> bool {
-        let port = self.clients.get(index).map_or(0, |client| client.local_addr.port());
-        self.config.tls_port != 0 && port != self.config.plain_port
-    }
+pub(super) fn speaks_tls(base: &Base, index: ClientIndex) -> bool {
+    let port = base.clients.get(index).map_or(0, |client| client.local_addr.port());
+    base.config.tls_port != 0 && port != base.config.plain_port
+}
 
-    /// 40 hexadecimal digits, as a cluster client expects; the same from every proxy, because
-    /// all of them are one endpoint.
-    pub(super) fn cluster_node_id(&self) -> String {
-        let mut id = String::with_capacity(40);
-        for byte in self.config.cluster_id {
-            let _ = write!(id, "{byte:02x}");
-        }
-        id.push_str("00000000");
-        id
+/// 40 hexadecimal digits, as a cluster client expects; the same from every proxy, because
+/// all of them are one endpoint.
+pub(super) fn cluster_node_id(base: &Base) -> String {
+    let mut id = String::with_capacity(40);
+    for byte in base.config.cluster_id {
+        let _ = write!(id, "{byte:02x}");
     }
+    id.push_str("00000000");
+    id
 }
 
 const CLUSTER_HELP: &[&str] = &[

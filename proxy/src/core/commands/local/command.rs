@@ -4,9 +4,8 @@ use super::is_word;
 use crate::core::WorkerCore;
 use crate::core::index::ClientIndex;
 use bytes::BytesMut;
-use holdfast_proto::command as table;
-use holdfast_proto::glob;
 use holdfast_proto::resp::RawRequest;
+use holdfast_proto::{command as table, glob};
 
 pub(super) fn command(
     core: &mut WorkerCore,
@@ -14,13 +13,13 @@ pub(super) fn command(
     request: &RawRequest,
     out: &mut BytesMut,
 ) {
-    let resp3 = core.clients.get(index).is_some_and(|client| client.resp3);
+    let resp3 = core.base.clients.get(index).is_some_and(|client| client.resp3);
     let args: Vec<&[u8]> = request.iter().collect();
     let (search, mut reply) = (glob::Search::of_names(), Vec::new());
-    table::reply(&args, core.settings.compatibility, resp3, &search, &mut reply);
+    table::reply(&args, core.base.settings.compatibility, resp3, &search, &mut reply);
     out.extend_from_slice(&reply);
     if args.get(1).is_some_and(|sub| is_word(sub, "list")) {
-        core.local_work += 10_000 + search.extra_steps();
+        core.base.allowance.add_local_work(10_000 + search.extra_steps());
     }
 }
 

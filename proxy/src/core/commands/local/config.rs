@@ -3,14 +3,15 @@
 
 use super::connection::{help, unknown_subcommand};
 use crate::core::WorkerCore;
+use crate::core::base::Base;
+use crate::core::commands::Users;
 use crate::core::commands::proposals::Change;
 use crate::core::index::ClientIndex;
-use bytes::{Bytes, BytesMut};
+use bytes::BytesMut;
 use holdfast_proto::parameters::{self, Parameter, Scope};
 use holdfast_proto::resp::{RawRequest, encode};
-use holdfast_proto::text;
 use holdfast_proto::v1::PersistenceMode;
-use holdfast_proto::{acl, glob};
+use holdfast_proto::{acl, glob, text};
 use std::collections::BTreeMap;
 
 pub(super) fn config(
@@ -20,17 +21,24 @@ pub(super) fn config(
     out: &mut BytesMut,
 ) {
     match request.arg(1).to_ascii_lowercase().as_slice() {
-        b"get" => get(core, index, request, out),
+        b"get" => get(&mut core.base, index, request, out),
         b"set" => match changes(core, request) {
             Ok(changes) if changes.is_empty() => encode::ok(out),
             Ok(changes) => {
-                core.propose(index, request, Change::Settings(changes), encode::OK.to_vec(), out);
+                core.proposals.propose(
+                    &mut core.base,
+                    index,
+                    request,
+                    Change::Settings(changes),
+                    encode::OK.to_vec(),
+                    out,
+                );
             }
             Err(text) => encode::error(out, &text),
         },
         b"resetstat" => {
-            core.stats.reset();
-            core.upstream.counters = Default::default();
+            core.base.stats.reset();
+            core.base.upstream.counters = Default::default();
             encode::ok(out);
         }
         // What CONFIG SET changes is in the metadata, on the sentinels' disks, already.
@@ -40,24 +48,24 @@ pub(super) fn config(
     }
 }
 
-fn get(core: &mut WorkerCore, index: ClientIndex, request: &RawRequest, out: &mut BytesMut) {
+fn get(base: &mut Base, index: ClientIndex, request: &RawRequest, out: &mut BytesMut) {
     /// Each is tried on every name.
     const PATTERNS_MAX: usize = 1024;
     if request.len() - 2 > PATTERNS_MAX {
         return encode::error(out, &format!("ERR at most {PATTERNS_MAX} patterns"));
     }
     let search = glob::Search::of_names();
-    let resp3 = core.clients.get(index).is_some_and(|client| client.resp3);
+    let resp3 = base.clients.get(index).is_some_and(|client| client.resp3);
     let patterns: Vec<Vec<u8>> = request.iter().skip(2).map(<[u8]>::to_ascii_lowercase).collect();
     let mut found: Vec<(&str, String)> = Vec::new();
     for parameter in parameters::all() {
         for name in [parameter.name, parameter.alias] {
             if !name.is_empty() && patterns.iter().any(|p| search.matches(p, name.as_bytes())) {
-                found.push((name, core.parameter(parameter)));
+                found.push((name, value_of(base, parameter)));
             }
         }
     }
-    core.local_work += 2000 * patterns.len() + search.extra_steps();
+    base.allowance.add_local_work(2000 * patterns.len() + search.extra_steps());
     if search.is_given_up() {
         return encode::error(out, glob::TOO_SLOW);
     }
@@ -89,11 +97,12 @@ fn changes(core: &WorkerCore, request: &RawRequest) -> Result<BTreeMap<String, S
     }
     let mut changes = BTreeMap::new();
     for (parameter, name, value) in given {
-        let current = core.parameter(parameter);
+        let current = value_of(&core.base, parameter);
         let value = parameter.kind.check(&value, &current);
         let value = value.map_err(|error| failed(&name, &error.to_string()))?;
         if value == current
-            || !core.needs_storing(parameter, &value).map_err(|reason| failed(&name, &reason))?
+            || !needs_storing(&core.base, &core.users, parameter, &value)
+                .map_err(|reason| failed(&name, &reason))?
         {
             continue;
         }
@@ -109,68 +118,64 @@ fn failed(name: &str, reason: &str) -> String {
     format!("ERR CONFIG SET failed (possibly related to argument '{name}') - {reason}")
 }
 
-impl WorkerCore {
-    /// Whether a client's new value is to be stored, or asks for no more than the cluster does already. The error says
-    /// why it is refused. The persistence mode is the operator's: a client neither weakens it, nor is led to believe
-    /// that it has strengthened it.
-    fn needs_storing(&self, parameter: &Parameter, value: &str) -> Result<bool, String> {
-        let mode = self.persistence();
-        let needs_mode = |wanted: &str| {
-            Err(format!(
-                "only the operator may change the persistence mode: `holdfast plan set --persistence {wanted}`"
-            ))
-        };
-        match (parameter.name, value) {
-            ("appendonly", "yes") => needs_mode("aof-always"),
-            ("appendonly", _) => needs_mode("rdb"),
-            ("appendfsync", "always") if self.has_aof() => needs_mode("aof-always"),
-            ("appendfsync", _) => Ok(false),
-            ("save", _) if mode == PersistenceMode::None => needs_mode("rdb"),
-            ("save", "")
-                if mode == PersistenceMode::Rdb && !self.settings.rdb_save_points.is_empty() =>
-            {
-                needs_mode("none")
-            }
-            // It only keeps clients out while there is no password.
-            ("protected-mode", _) if !self.is_open() => Ok(false),
-            _ => match parameter.scope {
-                Scope::Cluster | Scope::Hint => Ok(true),
-                Scope::Operator => {
-                    Err("only the operator may change it: `holdfast parameters set`".to_owned())
-                }
-                Scope::Fixed => Err("can't set immutable config".to_owned()),
-            },
+/// Whether a client's new value is to be stored, or asks for no more than the cluster does already. The error says
+/// why it is refused. The persistence mode is the operator's: a client neither weakens it, nor is led to believe
+/// that it has strengthened it.
+fn needs_storing(
+    base: &Base,
+    users: &Users,
+    parameter: &Parameter,
+    value: &str,
+) -> Result<bool, String> {
+    let mode = base.persistence();
+    let needs_mode = |wanted: &str| {
+        Err(format!(
+            "only the operator may change the persistence mode: `holdfast plan set --persistence {wanted}`"
+        ))
+    };
+    match (parameter.name, value) {
+        ("appendonly", "yes") => needs_mode("aof-always"),
+        ("appendonly", _) => needs_mode("rdb"),
+        ("appendfsync", "always") if base.has_aof() => needs_mode("aof-always"),
+        ("appendfsync", _) => Ok(false),
+        ("save", _) if mode == PersistenceMode::None => needs_mode("rdb"),
+        ("save", "")
+            if mode == PersistenceMode::Rdb && !base.settings.rdb_save_points.is_empty() =>
+        {
+            needs_mode("none")
         }
-    }
-
-    /// The present value of a parameter.
-    pub(in crate::core) fn parameter(&self, parameter: &Parameter) -> String {
-        let mode = self.persistence();
-        match parameter.name {
-            "appendonly" => if self.has_aof() { "yes" } else { "no" }.to_owned(),
-            "appendfsync" if mode == PersistenceMode::AofAlways => "always".to_owned(),
-            "save" => self.settings.save_points(mode).to_string(),
-            "databases" => match self.settings.max_databases {
-                0 => self.databases().to_string(),
-                limit => limit.min(self.databases()).to_string(),
-            },
-            "maxclients" => self.clients_max().to_string(),
-            "port" => self.config.plain_port.to_string(),
-            "tls-port" => self.config.tls_port.to_string(),
-            parameters::REQUIREPASS => self.password().to_owned(),
-            name => {
-                let settings = self.topology.spec.as_ref().map(|spec| &spec.settings);
-                let stored = settings.and_then(|settings| settings.get(name)).cloned();
-                stored.unwrap_or_else(|| parameter.default.to_owned())
+        // It only keeps clients out while there is no password.
+        ("protected-mode", _) if !users.is_open() => Ok(false),
+        _ => match parameter.scope {
+            Scope::Cluster | Scope::Hint => Ok(true),
+            Scope::Operator => {
+                Err("only the operator may change it: `holdfast parameters set`".to_owned())
             }
-        }
+            Scope::Fixed => Err("can't set immutable config".to_owned()),
+        },
     }
+}
 
-    /// A command of these words, for shards.
-    pub(super) fn shards_body(words: &[&[u8]]) -> Bytes {
-        let mut body = BytesMut::new();
-        encode::command(&mut body, words.iter().copied());
-        body.freeze()
+/// The present value of a parameter.
+fn value_of(base: &Base, parameter: &Parameter) -> String {
+    let mode = base.persistence();
+    match parameter.name {
+        "appendonly" => if base.has_aof() { "yes" } else { "no" }.to_owned(),
+        "appendfsync" if mode == PersistenceMode::AofAlways => "always".to_owned(),
+        "save" => base.settings.save_points(mode).to_string(),
+        "databases" => match base.settings.max_databases {
+            0 => base.databases().to_string(),
+            limit => limit.min(base.databases()).to_string(),
+        },
+        "maxclients" => base.clients_max().to_string(),
+        "port" => base.config.plain_port.to_string(),
+        "tls-port" => base.config.tls_port.to_string(),
+        parameters::REQUIREPASS => base.password().to_owned(),
+        name => {
+            let settings = base.topology.spec.as_ref().map(|spec| &spec.settings);
+            let stored = settings.and_then(|settings| settings.get(name)).cloned();
+            stored.unwrap_or_else(|| parameter.default.to_owned())
+        }
     }
 }
 

@@ -15,7 +15,7 @@ pub(super) fn ping(
     request: &RawRequest,
     out: &mut BytesMut,
 ) {
-    let client = core.clients.get(index);
+    let client = core.base.clients.get(index);
     let subscriber = client.is_some_and(|client| client.is_subscriber() && !client.resp3);
     match request.len() {
         1 | 2 if subscriber => {
@@ -47,7 +47,14 @@ pub(super) fn auth(
         3 => (request.arg(1), request.arg(2)),
         _ => return encode::error(out, respond::SYNTAX),
     };
-    if core.authenticate(index, request.arg(0), user, password) {
+    if core.users.authenticate(
+        &mut core.base,
+        &mut core.refusals,
+        index,
+        request.arg(0),
+        user,
+        password,
+    ) {
         encode::ok(out);
     } else {
         encode::error(out, respond::WRONGPASS);
@@ -94,11 +101,18 @@ pub(super) fn hello(
         }
     }
     if let Some((user, password)) = login
-        && !core.authenticate(index, request.arg(0), user, password)
+        && !core.users.authenticate(
+            &mut core.base,
+            &mut core.refusals,
+            index,
+            request.arg(0),
+            user,
+            password,
+        )
     {
         return encode::error(out, respond::WRONGPASS);
     }
-    let Some(client) = core.clients.get_mut(index) else { return };
+    let Some(client) = core.base.clients.get_mut(index) else { return };
     if !client.authenticated {
         return encode::error(out, respond::HELLO_NOAUTH);
     }
@@ -109,7 +123,7 @@ pub(super) fn hello(
         client.resp3 = protocol == 3;
     }
     let (resp3, id) = (client.resp3, client.id);
-    let edition = core.settings.compatibility;
+    let edition = core.base.settings.compatibility;
     encode::map(out, 7, resp3);
     let pair = |out: &mut BytesMut, key: &str, value: &str| {
         encode::bulk(out, key.as_bytes());
@@ -142,14 +156,14 @@ pub(super) fn check_label(what: &str, label: &[u8]) -> Result<(), String> {
 }
 
 pub(super) fn reset(core: &mut WorkerCore, index: ClientIndex, _: &RawRequest, out: &mut BytesMut) {
-    let open = core.is_open();
+    let open = core.users.is_open();
     let account = core.users.default_user().clone();
-    let Some(client) = core.clients.get_mut(index) else { return };
+    let Some(client) = core.base.clients.get_mut(index) else { return };
     let subscriptions = client.subscriptions.take();
     let tracking = client.tracking.take();
-    core.forget_subscriptions(index, subscriptions);
-    core.stop_tracking(index, tracking);
-    let Some(client) = core.clients.get_mut(index) else { return };
+    core.pubsub.forget_subscriptions(index, subscriptions);
+    core.tracking.stop_tracking(&mut core.pubsub, index, tracking);
+    let Some(client) = core.base.clients.get_mut(index) else { return };
     client.transaction = None;
     client.forget_watches();
     client.resp3 = false;
@@ -163,14 +177,14 @@ pub(super) fn reset(core: &mut WorkerCore, index: ClientIndex, _: &RawRequest, o
     if let Some(labels) = &mut client.labels {
         labels.name.clear();
     }
-    core.clients.set_authenticated(index, open);
-    core.end_monitor(index, generation);
+    core.base.clients.set_authenticated(index, open);
+    core.monitors.end_monitor(&mut core.base, &mut core.pubsub, index, generation);
     encode::simple(out, "RESET");
 }
 
 pub(super) fn quit(core: &mut WorkerCore, index: ClientIndex, _: &RawRequest, out: &mut BytesMut) {
     encode::ok(out);
-    if let Some(client) = core.clients.get_mut(index) {
+    if let Some(client) = core.base.clients.get_mut(index) {
         client.close_when_answered();
         client.closing = client.outstanding() == 0;
     }
@@ -182,11 +196,11 @@ pub(super) fn select(
     request: &RawRequest,
     out: &mut BytesMut,
 ) {
-    let db = match core.database(request.arg(1)) {
+    let db = match core.base.database(request.arg(1)) {
         Ok(db) => db,
         Err(text) => return encode::error(out, text),
     };
-    if let Some(client) = core.clients.get_mut(index) {
+    if let Some(client) = core.base.clients.get_mut(index) {
         client.db = db;
     }
     encode::ok(out);

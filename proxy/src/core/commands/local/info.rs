@@ -1,12 +1,18 @@
 //! INFO and SLOWLOG: commands that speak for all shards. The shards that are up are asked, and
 //! their answers and the proxy's own numbers become one.
 
+use super::cluster::cluster_node_id;
 use super::connection::{help, unknown_subcommand};
-use super::memory::memory_stats;
+use super::latency::steps_for_latencies;
+use super::memory::{info_memory, memory_stats};
+use super::persistence::{info_persistence, lastsave};
 use super::shard_info::{ShardNumbers, info_request};
 use super::{Gather, command, is_word, number, slot_stats};
-use crate::core::commands::Resolved;
+use crate::core::base::Base;
+use crate::core::commands::scatter::Gathered;
+use crate::core::commands::{Resolved, transaction};
 use crate::core::index::ClientIndex;
+use crate::core::metrics::Metrics;
 use crate::core::stats::CommandStats;
 use crate::core::{Stats, WorkerCore, respond};
 use bytes::{Bytes, BytesMut};
@@ -23,7 +29,7 @@ const SLOWLOG_GET_DEFAULT: usize = 10;
 
 impl WorkerCore {
     /// Begins a command that needs every shard's numbers.
-    pub(in crate::core) fn gather(
+    pub(crate) fn gather(
         &mut self,
         index: ClientIndex,
         resolved: Resolved,
@@ -34,32 +40,37 @@ impl WorkerCore {
         let answer_here = match gather {
             Gather::Slowlog => wrong_slowlog(request),
             Gather::SlotStats => {
-                slot_stats::wrong(request, self.settings.cluster_slot_stats_enabled)
+                slot_stats::wrong(request, self.base.settings.cluster_slot_stats_enabled)
             }
             Gather::Info | Gather::MemoryStats | Gather::LastSave => None,
         };
         if let Some(answer) = answer_here {
-            return match queued {
-                Some(position) => self.answer_queued(index, position, &answer),
-                None => self.reply_with(index, |out| out.extend_from_slice(&answer)),
-            };
+            return answer_at_once(&mut self.base, index, queued, &answer);
         }
-        let body = match gather {
-            Gather::Info | Gather::MemoryStats | Gather::LastSave => info_request(&[]),
-            Gather::SlotStats => Self::shards_body(&[b"CLUSTER", b"SLOT-STATS"]),
-            Gather::Slowlog => request.raw.clone(),
-        };
         let steps = match gather {
-            Gather::Info if Wanted::read(request).has_latencies() => self.steps_for_latencies(),
+            Gather::Info if Wanted::read(request).has_latencies() => {
+                steps_for_latencies(&self.base, &self.metrics)
+            }
             Gather::SlotStats => 500_000,
             Gather::Info | Gather::MemoryStats | Gather::LastSave | Gather::Slowlog => 0,
         };
         // In advance: when the shards have answered, all of a pipeline is under way.
-        self.book_local_work(index, 10_000 + 4 * self.clients.len() + steps);
-        self.ask_shards(index, resolved, gather, request, body, queued);
+        let steps = 10_000 + 4 * self.base.clients.len() + steps;
+        self.base.allowance.book_local_work(&mut self.base.clients, index, steps);
+        if !self.scatters.ask_shards(&mut self.base, index, resolved, gather, request, queued) {
+            let reply = self.merge_gather(index, gather, request, &[]);
+            answer_at_once(&mut self.base, index, queued, &reply);
+        }
     }
 
-    pub(in crate::core) fn merge_gather(
+    /// All shards that were asked have answered.
+    pub(crate) fn finish_gather(&mut self, gathered: Gathered) {
+        let Gathered { client, place, gather, request, parts } = gathered;
+        let reply = self.merge_gather(client, gather, &request, &parts);
+        self.scatters.answer(&mut self.base, client, place, reply);
+    }
+
+    fn merge_gather(
         &mut self,
         index: ClientIndex,
         gather: Gather,
@@ -69,19 +80,22 @@ impl WorkerCore {
         let mut out = BytesMut::new();
         match gather {
             Gather::Info => {
-                let resp3 = self.clients.get(index).is_some_and(|client| client.resp3);
-                let text = self.info(request, &ShardNumbers::read(parts));
+                let resp3 = self.base.clients.get(index).is_some_and(|client| client.resp3);
+                let wanted = Wanted::read(request);
+                let stats = self.stats_of_proxy(wanted.has_latencies());
+                let text =
+                    info(&self.base, &self.metrics, &wanted, &stats, &ShardNumbers::read(parts));
                 encode::verbatim(&mut out, b"txt", text.as_bytes(), resp3);
             }
             Gather::MemoryStats => {
-                let resp3 = self.clients.get(index).is_some_and(|client| client.resp3);
+                let resp3 = self.base.clients.get(index).is_some_and(|client| client.resp3);
                 let stats = self.stats_of_proxy(false);
                 memory_stats(&stats, &ShardNumbers::read(parts), resp3, &mut out);
             }
-            Gather::LastSave => self.lastsave(&ShardNumbers::read(parts), &mut out),
+            Gather::LastSave => lastsave(&self.base, &ShardNumbers::read(parts), &mut out),
             Gather::SlotStats => {
-                let resp3 = self.clients.get(index).is_some_and(|client| client.resp3);
-                let map = self.upstream.map();
+                let resp3 = self.base.clients.get(index).is_some_and(|client| client.resp3);
+                let map = self.base.upstream.map();
                 let up = map.shards_up();
                 if parts.iter().filter(|part| part.starts_with(b"*")).count() < up.len() {
                     // One has come back or failed meanwhile, and the parts do not tell which.
@@ -91,7 +105,7 @@ impl WorkerCore {
                     request,
                     parts,
                     |slot| map.shard_of(slot).is_some_and(|shard| up.contains(&shard)),
-                    self.settings.cluster_slot_stats_enabled,
+                    self.base.settings.cluster_slot_stats_enabled,
                     resp3,
                     &mut out,
                 );
@@ -100,214 +114,236 @@ impl WorkerCore {
         }
         out.freeze()
     }
+}
 
-    fn info(&mut self, request: &RawRequest, shards: &ShardNumbers) -> String {
-        let wanted = Wanted::read(request);
-        let stats = &self.stats_of_proxy(wanted.has_latencies());
-        let mut text = String::new();
-        let mut section = |name: &str, by_default: bool, body: String| {
-            if wanted.has(name, by_default) {
-                if !text.is_empty() {
-                    text.push_str("\r\n");
-                }
-                text.push_str("# ");
-                text.push_str(&title(name));
+fn answer_at_once(base: &mut Base, index: ClientIndex, queued: Option<u32>, answer: &[u8]) {
+    match queued {
+        Some(position) => transaction::answer_queued(base, index, position, answer),
+        None => base.reply_with(index, |out| out.extend_from_slice(answer)),
+    }
+}
+
+fn info(
+    base: &Base,
+    metrics: &Metrics,
+    wanted: &Wanted,
+    stats: &Stats,
+    shards: &ShardNumbers,
+) -> String {
+    let mut text = String::new();
+    let mut section = |name: &str, by_default: bool, body: String| {
+        if wanted.has(name, by_default) {
+            if !text.is_empty() {
                 text.push_str("\r\n");
-                text.push_str(&body);
             }
-        };
-        section("server", true, self.info_server());
-        section("clients", true, self.info_clients(stats, shards));
-        section("memory", true, self.info_memory(stats, shards));
-        section("persistence", true, self.info_persistence(shards));
-        section("stats", true, self.info_stats(stats, shards));
-        section("replication", true, self.info_replication(shards));
-        section("cpu", true, self.info_cpu());
-        section("modules", true, String::new());
-        section("commandstats", false, info_commandstats(stats));
-        section("errorstats", true, info_errorstats(stats));
-        section("latencystats", false, info_latencystats(stats, &self.settings));
-        section("cluster", true, "cluster_enabled:0\r\n".to_owned());
-        section("keyspace", true, shards.keyspace(self.settings.compatibility));
-        section("proxy", false, self.info_proxy(stats));
-        section("raft", false, self.info_raft(shards));
-        text
-    }
-
-    fn info_server(&self) -> String {
-        let uptime_s = (self.now_us - self.started_us) / 1_000_000;
-        let port = match self.config.tls_port {
-            0 => self.config.plain_port,
-            port => port,
-        };
-        let valkey = self.settings.compatibility.valkey_version();
-        lines(&[
-            ("redis_version", self.settings.compatibility.redis_version().to_owned()),
-            ("redis_git_sha1", "00000000".to_owned()),
-            ("redis_git_dirty", "0".to_owned()),
-            ("redis_build_id", "0".to_owned()),
-            ("redis_mode", "standalone".to_owned()),
-            ("server_name", valkey.map_or("holdfast", |_| "valkey").to_owned()),
-            ("valkey_version", valkey.unwrap_or_default().to_owned()),
-            ("holdfast_version", env!("CARGO_PKG_VERSION").to_owned()),
-            ("os", std::env::consts::OS.to_owned()),
-            ("arch_bits", usize::BITS.to_string()),
-            ("multiplexing_api", "epoll".to_owned()),
-            ("monotonic_clock", "POSIX clock_gettime".to_owned()),
-            ("atomicvar_api", "c11-builtin".to_owned()),
-            ("gcc_version", "0.0.0".to_owned()),
-            ("process_id", self.config.process_id.to_string()),
-            ("process_supervised", "no".to_owned()),
-            ("run_id", self.cluster_node_id()),
-            ("tcp_port", port.to_string()),
-            ("server_time_usec", self.unix_us.to_string()),
-            ("uptime_in_seconds", uptime_s.to_string()),
-            ("uptime_in_days", (uptime_s / 86400).to_string()),
-            ("hz", "10".to_owned()),
-            ("configured_hz", "10".to_owned()),
-            ("lru_clock", ((self.unix_us / 1_000_000) & 0xff_ffff).to_string()),
-            ("executable", "holdfast".to_owned()),
-            ("config_file", String::new()),
-            ("io_threads_active", "0".to_owned()),
-            ("listener0", format!("name=tcp,bind=*,port={port}")),
-        ])
-    }
-
-    fn info_clients(&self, stats: &Stats, shards: &ShardNumbers) -> String {
-        let blocked = (stats.clients_blocked as u64).max(shards.sum("blocked_clients"));
-        let connected = stats.clients;
-        let (paused, pause_us) = match self.clients.pause {
-            Some((until_us, writes_only)) if self.now_us < until_us => {
-                (if writes_only { "write" } else { "all" }, until_us - self.now_us)
-            }
-            _ => ("none", 0),
-        };
-        lines(&[
-            ("connected_clients", connected.to_string()),
-            ("cluster_connections", "0".to_owned()),
-            ("maxclients", self.clients_max().to_string()),
-            ("client_recent_max_input_buffer", stats.input_bytes_max.to_string()),
-            ("client_recent_max_output_buffer", stats.output_bytes_max.to_string()),
-            ("blocked_clients", blocked.to_string()),
-            ("tracking_clients", stats.tracking_clients.to_string()),
-            ("pubsub_clients", stats.clients_subscribed.to_string()),
-            ("watching_clients", stats.clients_watching.to_string()),
-            ("total_watched_keys", stats.watched_keys.to_string()),
-            ("clients_in_timeout_table", shards.sum("blocked_with_timeout").to_string()),
-            ("total_blocking_keys", shards.sum("blocking_keys").to_string()),
-            ("total_blocking_keys_on_nokey", shards.sum("blocking_keys_on_nokey").to_string()),
-            ("paused_reason", if pause_us > 0 { "client_pause" } else { "none" }.to_owned()),
-            ("paused_actions", paused.to_owned()),
-            ("paused_timeout_milliseconds", (pause_us / 1000).to_string()),
-        ])
-    }
-
-    /// A constant zero counts what does not exist here. What exists and is not measured is left out.
-    fn info_stats(&self, stats: &Stats, shards: &ShardNumbers) -> String {
-        let kibibytes = |bytes: u64| format!("{:.2}", bytes as f64 / 1024.0);
-        lines(&[
-            ("total_connections_received", stats.connections_received.to_string()),
-            ("total_commands_processed", stats.commands.to_string()),
-            ("instantaneous_ops_per_sec", stats.per_second.commands.to_string()),
-            ("total_net_input_bytes", stats.net_input_bytes.to_string()),
-            ("total_net_output_bytes", stats.net_output_bytes.to_string()),
-            ("instantaneous_input_kbps", kibibytes(stats.per_second.input_bytes)),
-            ("instantaneous_output_kbps", kibibytes(stats.per_second.output_bytes)),
-            ("rejected_connections", stats.connections_rejected.to_string()),
-            ("evicted_clients", stats.clients_cut.to_string()),
-            ("expired_keys", shards.sum("expired_keys").to_string()),
-            ("expired_subkeys", shards.sum("expired_fields").to_string()),
-            ("evicted_keys", shards.sum("evicted_keys").to_string()),
-            ("keyspace_hits", shards.sum("keyspace_hits").to_string()),
-            ("keyspace_misses", shards.sum("keyspace_misses").to_string()),
-            // Every node knows of all subscriptions.
-            ("pubsub_channels", shards.most("pubsub_channels").to_string()),
-            ("pubsub_patterns", shards.most("pubsub_patterns").to_string()),
-            ("pubsubshard_channels", shards.most("pubsubshard_channels").to_string()),
-            ("latest_fork_usec", "0".to_owned()),
-            ("total_forks", "0".to_owned()),
-            ("migrate_cached_sockets", "0".to_owned()),
-            ("slave_expires_tracked_keys", "0".to_owned()),
-            ("tracking_total_keys", stats.tracking_keys.to_string()),
-            ("tracking_total_items", stats.tracking_items.to_string()),
-            ("tracking_total_prefixes", stats.tracking_prefixes.to_string()),
-            ("unexpected_error_replies", "0".to_owned()),
-            ("io_threaded_reads_processed", "0".to_owned()),
-            ("io_threaded_writes_processed", "0".to_owned()),
-            ("client_output_buffer_limit_disconnections", stats.slow_clients_cut.to_string()),
-            ("acl_access_denied_auth", stats.auth_failures.to_string()),
-            ("acl_access_denied_cmd", stats.denied_commands.to_string()),
-            ("acl_access_denied_key", stats.denied_keys.to_string()),
-            ("acl_access_denied_channel", stats.denied_channels.to_string()),
-            ("cross_shard_transactions", stats.cross_shard_transactions.to_string()),
-            ("total_error_replies", stats.errors.values().sum::<u64>().to_string()),
-            ("total_reads_processed", shards.sum("commands_read").to_string()),
-            ("total_writes_processed", shards.sum("commands_written").to_string()),
-        ])
-    }
-
-    /// How many copies the least copied shard has. None is named by address: a client that went
-    /// looking for a replica would find none that may answer it.
-    fn info_replication(&self, shards: &ShardNumbers) -> String {
-        let id = self.cluster_node_id();
-        lines(&[
-            ("role", "master".to_owned()),
-            ("connected_slaves", shards.least("replicas_online").to_string()),
-            ("master_failover_state", "no-failover".to_owned()),
-            ("master_replid", id),
-            ("master_replid2", "0".repeat(40)),
-            ("master_repl_offset", shards.sum("applied_index").to_string()),
-            ("second_repl_offset", "-1".to_owned()),
-            ("repl_backlog_active", "0".to_owned()),
-            ("repl_backlog_first_byte_offset", "0".to_owned()),
-            ("repl_backlog_histlen", "0".to_owned()),
-        ])
-    }
-
-    /// Of this proxy's process.
-    fn info_cpu(&self) -> String {
-        let seconds = |us: u64| format!("{}.{:06}", us / 1_000_000, us % 1_000_000);
-        lines(&[
-            ("used_cpu_sys", seconds(self.usage.cpu_sys_us)),
-            ("used_cpu_user", seconds(self.usage.cpu_user_us)),
-            ("used_cpu_sys_children", seconds(0)),
-            ("used_cpu_user_children", seconds(0)),
-        ])
-    }
-
-    /// What only a Holdfast proxy can tell.
-    fn info_proxy(&self, stats: &Stats) -> String {
-        let worker = self.worker().number().0;
-        lines(&[
-            ("worker", worker.to_string()),
-            ("requests_unanswered", stats.requests_unanswered.to_string()),
-            ("requests_held", stats.requests_held.to_string()),
-            ("requests_resent", stats.requests_resent.to_string()),
-            ("requests_failed", stats.requests_failed.to_string()),
-            ("topology_version", self.upstream.map().version.to_string()),
-        ])
-    }
-
-    fn info_raft(&self, shards: &ShardNumbers) -> String {
-        let mut text = String::new();
-        for shard in &shards.shards {
-            let field = |name: &str| shard.fields.get(name).map_or("", String::as_str);
-            let _ = write!(
-                text,
-                "shard{}:node={},term={},applied_index={},keys={},used_memory={},replicas_online={}\r\n",
-                field("shard"),
-                field("node"),
-                field("term"),
-                field("applied_index"),
-                field("keys"),
-                field("used_memory"),
-                field("replicas_online"),
-            );
-            for (name, value) in shard.replicas() {
-                let _ = write!(text, "shard{}_{name}:{value}\r\n", field("shard"));
-            }
+            text.push_str("# ");
+            text.push_str(&title(name));
+            text.push_str("\r\n");
+            text.push_str(&body);
         }
-        text
+    };
+    section("server", true, info_server(base, metrics));
+    section("clients", true, info_clients(base, stats, shards));
+    section("memory", true, info_memory(base, stats, shards));
+    section("persistence", true, info_persistence(base, shards));
+    section("stats", true, info_stats(stats, shards));
+    section("replication", true, info_replication(base, shards));
+    section("cpu", true, info_cpu(metrics));
+    section("modules", true, String::new());
+    section("commandstats", false, info_commandstats(stats));
+    section("errorstats", true, info_errorstats(stats));
+    section("latencystats", false, info_latencystats(stats, &base.settings));
+    section("cluster", true, "cluster_enabled:0\r\n".to_owned());
+    section("keyspace", true, shards.keyspace(base.settings.compatibility));
+    section("proxy", false, info_proxy(base, stats));
+    section("raft", false, info_raft(shards));
+    text
+}
+
+fn info_server(base: &Base, metrics: &Metrics) -> String {
+    let uptime_s = (base.now_us - metrics.started_us()) / 1_000_000;
+    let port = match base.config.tls_port {
+        0 => base.config.plain_port,
+        port => port,
+    };
+    let valkey = base.settings.compatibility.valkey_version();
+    lines(&[
+        ("redis_version", base.settings.compatibility.redis_version().to_owned()),
+        ("redis_git_sha1", "00000000".to_owned()),
+        ("redis_git_dirty", "0".to_owned()),
+        ("redis_build_id", "0".to_owned()),
+        ("redis_mode", "standalone".to_owned()),
+        ("server_name", valkey.map_or("holdfast", |_| "valkey").to_owned()),
+        ("valkey_version", valkey.unwrap_or_default().to_owned()),
+        ("holdfast_version", env!("CARGO_PKG_VERSION").to_owned()),
+        ("os", std::env::consts::OS.to_owned()),
+        ("arch_bits", usize::BITS.to_string()),
+        ("multiplexing_api", "epoll".to_owned()),
+        ("monotonic_clock", "POSIX clock_gettime".to_owned()),
+        ("atomicvar_api", "c11-builtin".to_owned()),
+        ("gcc_version", "0.0.0".to_owned()),
+        ("process_id", base.config.process_id.to_string()),
+        ("process_supervised", "no".to_owned()),
+        ("run_id", cluster_node_id(base)),
+        ("tcp_port", port.to_string()),
+        ("server_time_usec", base.unix_us.to_string()),
+        ("uptime_in_seconds", uptime_s.to_string()),
+        ("uptime_in_days", (uptime_s / 86400).to_string()),
+        ("hz", "10".to_owned()),
+        ("configured_hz", "10".to_owned()),
+        ("lru_clock", ((base.unix_us / 1_000_000) & 0xff_ffff).to_string()),
+        ("executable", "holdfast".to_owned()),
+        ("config_file", String::new()),
+        ("io_threads_active", "0".to_owned()),
+        ("listener0", format!("name=tcp,bind=*,port={port}")),
+    ])
+}
+
+fn info_clients(base: &Base, stats: &Stats, shards: &ShardNumbers) -> String {
+    let blocked = (stats.clients_blocked as u64).max(shards.sum("blocked_clients"));
+    let connected = stats.clients;
+    let (paused, pause_us) = match base.clients.pause {
+        Some((until_us, writes_only)) if base.now_us < until_us => {
+            (if writes_only { "write" } else { "all" }, until_us - base.now_us)
+        }
+        _ => ("none", 0),
+    };
+    lines(&[
+        ("connected_clients", connected.to_string()),
+        ("cluster_connections", "0".to_owned()),
+        ("maxclients", base.clients_max().to_string()),
+        ("client_recent_max_input_buffer", stats.input_bytes_max.to_string()),
+        ("client_recent_max_output_buffer", stats.output_bytes_max.to_string()),
+        ("blocked_clients", blocked.to_string()),
+        ("tracking_clients", stats.tracking_clients.to_string()),
+        ("pubsub_clients", stats.clients_subscribed.to_string()),
+        ("watching_clients", stats.clients_watching.to_string()),
+        ("total_watched_keys", stats.watched_keys.to_string()),
+        ("clients_in_timeout_table", shards.sum("blocked_with_timeout").to_string()),
+        ("total_blocking_keys", shards.sum("blocking_keys").to_string()),
+        ("total_blocking_keys_on_nokey", shards.sum("blocking_keys_on_nokey").to_string()),
+        ("paused_reason", if pause_us > 0 { "client_pause" } else { "none" }.to_owned()),
+        ("paused_actions", paused.to_owned()),
+        ("paused_timeout_milliseconds", (pause_us / 1000).to_string()),
+    ])
+}
+
+/// A constant zero counts what does not exist here. What exists and is not measured is left out.
+fn info_stats(stats: &Stats, shards: &ShardNumbers) -> String {
+    let kibibytes = |bytes: u64| format!("{:.2}", bytes as f64 / 1024.0);
+    lines(&[
+        ("total_connections_received", stats.connections_received.to_string()),
+        ("total_commands_processed", stats.commands.to_string()),
+        ("instantaneous_ops_per_sec", stats.per_second.commands.to_string()),
+        ("total_net_input_bytes", stats.net_input_bytes.to_string()),
+        ("total_net_output_bytes", stats.net_output_bytes.to_string()),
+        ("instantaneous_input_kbps", kibibytes(stats.per_second.input_bytes)),
+        ("instantaneous_output_kbps", kibibytes(stats.per_second.output_bytes)),
+        ("rejected_connections", stats.connections_rejected.to_string()),
+        ("evicted_clients", stats.clients_cut.to_string()),
+        ("expired_keys", shards.sum("expired_keys").to_string()),
+        ("expired_subkeys", shards.sum("expired_fields").to_string()),
+        ("evicted_keys", shards.sum("evicted_keys").to_string()),
+        ("keyspace_hits", shards.sum("keyspace_hits").to_string()),
+        ("keyspace_misses", shards.sum("keyspace_misses").to_string()),
+        // Every node knows of all subscriptions.
+        ("pubsub_channels", shards.most("pubsub_channels").to_string()),
+        ("pubsub_patterns", shards.most("pubsub_patterns").to_string()),
+        ("pubsubshard_channels", shards.most("pubsubshard_channels").to_string()),
+        ("latest_fork_usec", "0".to_owned()),
+        ("total_forks", "0".to_owned()),
+        ("migrate_cached_sockets", "0".to_owned()),
+        ("slave_expires_tracked_keys", "0".to_owned()),
+        ("tracking_total_keys", stats.tracking_keys.to_string()),
+        ("tracking_total_items", stats.tracking_items.to_string()),
+        ("tracking_total_prefixes", stats.tracking_prefixes.to_string()),
+        ("unexpected_error_replies", "0".to_owned()),
+        ("io_threaded_reads_processed", "0".to_owned()),
+        ("io_threaded_writes_processed", "0".to_owned()),
+        ("client_output_buffer_limit_disconnections", stats.slow_clients_cut.to_string()),
+        ("acl_access_denied_auth", stats.auth_failures.to_string()),
+        ("acl_access_denied_cmd", stats.denied_commands.to_string()),
+        ("acl_access_denied_key", stats.denied_keys.to_string()),
+        ("acl_access_denied_channel", stats.denied_channels.to_string()),
+        ("cross_shard_transactions", stats.cross_shard_transactions.to_string()),
+        ("total_error_replies", stats.errors.values().sum::<u64>().to_string()),
+        ("total_reads_processed", shards.sum("commands_read").to_string()),
+        ("total_writes_processed", shards.sum("commands_written").to_string()),
+    ])
+}
+
+/// How many copies the least copied shard has. None is named by address: a client that went
+/// looking for a replica would find none that may answer it.
+fn info_replication(base: &Base, shards: &ShardNumbers) -> String {
+    let id = cluster_node_id(base);
+    lines(&[
+        ("role", "master".to_owned()),
+        ("connected_slaves", shards.least("replicas_online").to_string()),
+        ("master_failover_state", "no-failover".to_owned()),
+        ("master_replid", id),
+        ("master_replid2", "0".repeat(40)),
+        ("master_repl_offset", shards.sum("applied_index").to_string()),
+        ("second_repl_offset", "-1".to_owned()),
+        ("repl_backlog_active", "0".to_owned()),
+        ("repl_backlog_first_byte_offset", "0".to_owned()),
+        ("repl_backlog_histlen", "0".to_owned()),
+    ])
+}
+
+/// Of this proxy's process.
+fn info_cpu(metrics: &Metrics) -> String {
+    let seconds = |us: u64| format!("{}.{:06}", us / 1_000_000, us % 1_000_000);
+    lines(&[
+        ("used_cpu_sys", seconds(metrics.usage().cpu_sys_us)),
+        ("used_cpu_user", seconds(metrics.usage().cpu_user_us)),
+        ("used_cpu_sys_children", seconds(0)),
+        ("used_cpu_user_children", seconds(0)),
+    ])
+}
+
+/// What only a Holdfast proxy can tell.
+fn info_proxy(base: &Base, stats: &Stats) -> String {
+    let worker = base.upstream.worker().number().0;
+    lines(&[
+        ("worker", worker.to_string()),
+        ("requests_unanswered", stats.requests_unanswered.to_string()),
+        ("requests_held", stats.requests_held.to_string()),
+        ("requests_resent", stats.requests_resent.to_string()),
+        ("requests_failed", stats.requests_failed.to_string()),
+        ("topology_version", base.upstream.map().version.to_string()),
+    ])
+}
+
+fn info_raft(shards: &ShardNumbers) -> String {
+    let mut text = String::new();
+    for shard in &shards.shards {
+        let field = |name: &str| shard.fields.get(name).map_or("", String::as_str);
+        let _ = write!(
+            text,
+            "shard{}:node={},term={},applied_index={},keys={},used_memory={},replicas_online={}\r\n",
+            field("shard"),
+            field("node"),
+            field("term"),
+            field("applied_index"),
+            field("keys"),
+            field("used_memory"),
+            field("replicas_online"),
+        );
+        for (name, value) in shard.replicas() {
+            let _ = write!(text, "shard{}_{name}:{value}\r\n", field("shard"));
+        }
+    }
+    text
+}
+
+impl Gather {
+    /// The command that each shard is sent.
+    pub(in crate::core::commands) fn question(self, request: &RawRequest) -> Bytes {
+        match self {
+            Self::Info | Self::MemoryStats | Self::LastSave => info_request(&[]),
+            Self::SlotStats => Bytes::from_static(b"*2\r\n$7\r\nCLUSTER\r\n$10\r\nSLOT-STATS\r\n"),
+            Self::Slowlog => request.raw.clone(),
+        }
     }
 }
 

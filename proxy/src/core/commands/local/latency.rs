@@ -4,13 +4,14 @@
 //! are `command` and, for commands that Redis calls fast, `fast-command`.
 
 use super::connection::{help, unknown_subcommand};
+use crate::core::base::Base;
 use crate::core::index::ClientIndex;
+use crate::core::metrics::Metrics;
 use crate::core::upstream::{Owner, Request};
 use crate::core::{Stats, WorkerCore};
 use bytes::BytesMut;
-use holdfast_proto::command;
 use holdfast_proto::resp::{RawRequest, encode};
-use holdfast_proto::text;
+use holdfast_proto::{command, text};
 use std::collections::BTreeMap;
 
 /// Samples of one event (`LATENCY_TS_LEN`).
@@ -38,7 +39,7 @@ pub(crate) struct LatencyMonitor {
 }
 
 impl LatencyMonitor {
-    pub(crate) fn note(&mut self, event: &'static str, unix_s: u64, latency_ms: u64) {
+    fn note(&mut self, event: &'static str, unix_s: u64, latency_ms: u64) {
         let series = self.events.entry(event).or_default();
         series.max_ms = series.max_ms.max(latency_ms);
         match series.samples.last_mut() {
@@ -51,48 +52,37 @@ impl LatencyMonitor {
             series.samples.remove(0);
         }
     }
-}
 
-impl WorkerCore {
     /// A shard answered a request.
-    pub(in crate::core) fn count_answer(&mut self, request: &Request, reply: &[u8]) {
-        let usec = self.now_us - request.received_us;
+    pub(crate) fn count_answer(&mut self, base: &mut Base, request: &Request, reply: &[u8]) {
+        let usec = base.now_us - request.received_us;
         // A command that is split over shards is one call. As in Redis, waiting for an element takes no time.
         if !matches!(request.owner, Owner::Scatter { part: 1.., .. }) {
             let usec = if request.was_blocked { 0 } else { usec };
-            self.stats.count_answer(request.command, usec, reply);
+            base.stats.count_answer(request.command, usec, reply);
         }
-        let threshold_ms = self.settings.latency_monitor_threshold;
+        let threshold_ms = base.settings.latency_monitor_threshold;
         if threshold_ms > 0 && threshold_ms <= usec / 1000 {
-            self.note_latency(request.command, usec);
+            self.note_latency(base, request.command, usec);
         }
-    }
-
-    /// Those of all workers; the others' as they were last heard.
-    pub(super) fn stats_of_proxy(&mut self, with_latencies: bool) -> Stats {
-        let merge = if with_latencies { Stats::merge } else { Stats::merge_counters };
-        let mut sum = Stats::default();
-        merge(&mut sum, self.stats());
-        merge(&mut sum, &self.others_stats);
-        sum
-    }
-
-    /// What it takes to add the latencies up and to go through them; see `local_work`.
-    pub(super) fn steps_for_latencies(&self) -> usize {
-        let all = self.stats.latencies.iter().chain(&self.others_stats.latencies);
-        10_000 * all.flatten().count()
     }
 
     /// For the latency monitor: the command took as long as it asks for.
     #[cold]
-    fn note_latency(&mut self, index: u16, usec: u64) {
+    fn note_latency(&mut self, base: &Base, index: u16, usec: u64) {
         let Some(spec) = command::all().nth(index as usize) else { return };
         if spec.is_blocking() {
             return;
         }
         let event = if spec.flags.has(command::flag::FAST) { "fast-command" } else { "command" };
-        self.latency_monitor.note(event, self.unix_us / 1_000_000, usec / 1000);
+        self.note(event, base.unix_us / 1_000_000, usec / 1000);
     }
+}
+
+/// What it takes to add the latencies up and to go through them; see `local_work`.
+pub(super) fn steps_for_latencies(base: &Base, metrics: &Metrics) -> usize {
+    let all = base.stats.latencies.iter().chain(&metrics.others().latencies);
+    10_000 * all.flatten().count()
 }
 
 pub(super) fn latency(
@@ -101,7 +91,7 @@ pub(super) fn latency(
     request: &RawRequest,
     out: &mut BytesMut,
 ) {
-    let resp3 = core.clients.get(index).is_some_and(|client| client.resp3);
+    let resp3 = core.base.clients.get(index).is_some_and(|client| client.resp3);
     match request.arg(1).to_ascii_lowercase().as_slice() {
         b"latest" => {
             let events = &core.latency_monitor.events;
@@ -138,14 +128,17 @@ pub(super) fn latency(
                 encode::error(out, &format!("ERR No samples available for event '{event}'"));
             }
             Some(series) => {
-                let text = graph(request.arg(2), series, core.unix_us / 1_000_000);
+                let text = graph(request.arg(2), series, core.base.unix_us / 1_000_000);
                 encode::verbatim(out, b"txt", text.as_bytes(), resp3);
             }
         },
         b"doctor" => encode::verbatim(out, b"txt", doctor(core).as_bytes(), resp3),
         b"histogram" => {
-            core.local_work += 10_000 + 100 * request.len() + 4 * core.clients.len();
-            core.local_work += core.steps_for_latencies();
+            core.base
+                .allowance
+                .add_local_work(10_000 + 100 * request.len() + 4 * core.base.clients.len());
+            let steps = steps_for_latencies(&core.base, &core.metrics);
+            core.base.allowance.add_local_work(steps);
             histogram(&core.stats_of_proxy(true), request, resp3, out);
         }
         b"help" => help(out, HELP),
@@ -181,7 +174,7 @@ fn graph(name: &[u8], series: &Series, now_s: u64) -> String {
 }
 
 fn doctor(core: &WorkerCore) -> String {
-    if core.settings.latency_monitor_threshold == 0 {
+    if core.base.settings.latency_monitor_threshold == 0 {
         return "I'm sorry, Dave, I can't do that. Latency monitoring is disabled in this Redis \
                 instance. You may use \"CONFIG SET latency-monitor-threshold <milliseconds>.\" in \
                 order to enable it.\n"

@@ -2,7 +2,8 @@
 
 use super::info::{human, lines};
 use super::shard_info::{ShardInfo, ShardNumbers};
-use crate::core::{Stats, WorkerCore};
+use crate::core::Stats;
+use crate::core::base::Base;
 use bytes::BytesMut;
 use holdfast_proto::resp::encode;
 
@@ -49,41 +50,39 @@ fn resident_share(shard: &ShardInfo) -> Option<u64> {
     Some((shard.number("node_resident_memory")? as f64 * share) as u64)
 }
 
-impl WorkerCore {
-    pub(super) fn info_memory(&self, stats: &Stats, shards: &ShardNumbers) -> String {
-        let memory = Memory::of(shards);
-        let Memory { used, peak, resident, scripts, functions } = memory;
-        let max = self.settings.maxmemory;
-        let mut fields = vec![
-            ("used_memory", used.to_string()),
-            ("used_memory_human", human(used)),
-            ("used_memory_peak", peak.to_string()),
-            ("used_memory_peak_human", human(peak)),
-            ("used_memory_peak_perc", format!("{:.2}%", memory.percent_of_peak())),
-            ("used_memory_scripts_eval", scripts.to_string()),
-            ("used_memory_functions", functions.to_string()),
-            ("used_memory_scripts", (scripts + functions).to_string()),
-            ("used_memory_scripts_human", human(scripts + functions)),
-            ("number_of_cached_scripts", shards.most("number_of_cached_scripts").to_string()),
-            ("number_of_functions", shards.most("number_of_functions").to_string()),
-            ("number_of_libraries", shards.most("number_of_libraries").to_string()),
-            ("maxmemory_human", human(max)),
-            ("maxmemory", max.to_string()),
-            ("maxmemory_policy", self.settings.maxmemory_policy.name().to_owned()),
-            ("mem_not_counted_for_evict", shards.sum("uncounted_memory").to_string()),
-            ("mem_clients_normal", stats.clients_bytes.to_string()),
-            ("mem_allocator", "libc".to_owned()),
-        ];
-        if let Some((resident, (ratio, bytes))) = resident.zip(memory.fragmentation()) {
-            fields.extend([
-                ("used_memory_rss", resident.to_string()),
-                ("used_memory_rss_human", human(resident)),
-                ("mem_fragmentation_ratio", format!("{ratio:.2}")),
-                ("mem_fragmentation_bytes", bytes.to_string()),
-            ]);
-        }
-        lines(&fields)
+pub(super) fn info_memory(base: &Base, stats: &Stats, shards: &ShardNumbers) -> String {
+    let memory = Memory::of(shards);
+    let Memory { used, peak, resident, scripts, functions } = memory;
+    let max = base.settings.maxmemory;
+    let mut fields = vec![
+        ("used_memory", used.to_string()),
+        ("used_memory_human", human(used)),
+        ("used_memory_peak", peak.to_string()),
+        ("used_memory_peak_human", human(peak)),
+        ("used_memory_peak_perc", format!("{:.2}%", memory.percent_of_peak())),
+        ("used_memory_scripts_eval", scripts.to_string()),
+        ("used_memory_functions", functions.to_string()),
+        ("used_memory_scripts", (scripts + functions).to_string()),
+        ("used_memory_scripts_human", human(scripts + functions)),
+        ("number_of_cached_scripts", shards.most("number_of_cached_scripts").to_string()),
+        ("number_of_functions", shards.most("number_of_functions").to_string()),
+        ("number_of_libraries", shards.most("number_of_libraries").to_string()),
+        ("maxmemory_human", human(max)),
+        ("maxmemory", max.to_string()),
+        ("maxmemory_policy", base.settings.maxmemory_policy.name().to_owned()),
+        ("mem_not_counted_for_evict", shards.sum("uncounted_memory").to_string()),
+        ("mem_clients_normal", stats.clients_bytes.to_string()),
+        ("mem_allocator", "libc".to_owned()),
+    ];
+    if let Some((resident, (ratio, bytes))) = resident.zip(memory.fragmentation()) {
+        fields.extend([
+            ("used_memory_rss", resident.to_string()),
+            ("used_memory_rss_human", human(resident)),
+            ("mem_fragmentation_ratio", format!("{ratio:.2}")),
+            ("mem_fragmentation_bytes", bytes.to_string()),
+        ]);
     }
+    lines(&fields)
 }
 
 pub(super) fn memory_stats(stats: &Stats, shards: &ShardNumbers, resp3: bool, out: &mut BytesMut) {

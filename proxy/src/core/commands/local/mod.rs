@@ -10,20 +10,22 @@ mod info;
 mod latency;
 mod memory;
 mod persistence;
+mod pubsub;
 mod replication_wait;
 mod sentinel;
 mod server;
 mod shard_info;
 mod slot_stats;
 
-pub(crate) use connection::help;
+pub(crate) use client::describe_client;
 pub(super) use persistence::{Checkpointing, schedule_save};
+pub(super) use pubsub::{pubsub_help, run_subscription};
 pub(super) use replication_wait::{ReplicationWait, wait_at_once};
 pub(crate) use server::{Sleepers, debug_at_once, debug_object, may_debug};
 
-use super::WorkerCore;
 use super::pubsub::PushCommand;
 use super::scatter::Spread;
+use crate::core::WorkerCore;
 use crate::core::index::ClientIndex;
 use bytes::BytesMut;
 use holdfast_proto::command::{self as commands, CommandSpec, Plan};

@@ -5,6 +5,7 @@
 use super::info::lines;
 use super::is_word;
 use super::shard_info::{ShardInfo, ShardNumbers, info_request};
+use crate::core::base::Base;
 use crate::core::commands::inquiry::{Goal, Step};
 use crate::core::index::{ClientIndex, ShardIndex};
 use crate::core::upstream::{Kind, READ_COMMAND, Router, WRITE_COMMAND};
@@ -12,7 +13,6 @@ use crate::core::{WorkerCore, respond};
 use bytes::{Bytes, BytesMut};
 use holdfast_proto::inquiry::{checkpoint_request, is_checkpoint_accepted};
 use holdfast_proto::resp::{RawRequest, encode};
-use holdfast_proto::v1::PersistenceMode;
 use std::collections::BTreeMap;
 
 const REQUESTED_INDEX: &str = "checkpoint_requested_index";
@@ -47,7 +47,8 @@ pub(super) fn save(
         _ if has_wrong_option(request) => return encode::error(out, respond::SYNTAX),
         _ => Some("Background saving started"),
     };
-    core.inquire_for(
+    core.inquiries.inquire_for(
+        &mut core.base,
         index,
         Goal::Checkpoint(Checkpointing { phase: Phase::ReadLastSave, started }),
     );
@@ -70,7 +71,7 @@ pub(crate) fn schedule_save(
     };
     if !core.inquiries.goals().any(is_coming) {
         let save = Checkpointing { phase: Phase::ReadLastSave, started: Some(scheduled) };
-        core.inquire(None, Goal::Checkpoint(save));
+        core.inquiries.inquire(&mut core.base, None, Goal::Checkpoint(save));
     }
     encode::simple(out, scheduled);
 }
@@ -141,63 +142,49 @@ fn last_save(shards: &ShardNumbers) -> u64 {
     before.unwrap_or_else(|| shards.least("last_checkpoint_unix_s"))
 }
 
-impl WorkerCore {
-    pub(super) fn persistence(&self) -> PersistenceMode {
-        match self.topology.spec.as_ref().map(|spec| spec.persistence()) {
-            None | Some(PersistenceMode::Unspecified) => PersistenceMode::AofEverysec,
-            Some(mode) => mode,
-        }
+pub(super) fn lastsave(base: &Base, shards: &ShardNumbers, out: &mut BytesMut) {
+    // Without a shard it would be another time, which is taken for a finished save.
+    if shards.shards.len() < base.upstream.map().serving_shards().len().max(1) {
+        return encode::error(out, respond::SHARD_DOWN);
     }
+    encode::integer(out, last_save(shards) as i64);
+}
 
-    /// `appendonly`.
-    pub(super) fn has_aof(&self) -> bool {
-        matches!(self.persistence(), PersistenceMode::AofAlways | PersistenceMode::AofEverysec)
-    }
-
-    pub(super) fn lastsave(&self, shards: &ShardNumbers, out: &mut BytesMut) {
-        // Without a shard it would be another time, which is taken for a finished save.
-        if shards.shards.len() < self.upstream.map().serving_shards().len().max(1) {
-            return encode::error(out, respond::SHARD_DOWN);
-        }
-        encode::integer(out, last_save(shards) as i64);
-    }
-
-    pub(super) fn info_persistence(&self, shards: &ShardNumbers) -> String {
-        let is_saving = shards.shards.iter().any(|shard| {
-            shard.is_set("checkpoint_in_progress")
-                || shard.is_set(REQUESTED_INDEX) && !shard.is_set("checkpoint_failed")
-        });
-        let in_progress = || u8::from(is_saving).to_string();
-        let status = |name| if shards.most(name) > 0 { "err" } else { "ok" }.to_owned();
-        let seconds = |name| shards.numbers(name).max().map_or(-1, |it| it as i64).to_string();
-        // Each BGSAVE counts once, however many shards there are.
-        let saves = || shards.most("checkpoints").to_string();
-        // Nothing forks, so the copy-on-write figures are zero.
-        lines(&[
-            ("loading", "0".to_owned()),
-            ("async_loading", "0".to_owned()),
-            ("current_cow_peak", "0".to_owned()),
-            ("current_cow_size", "0".to_owned()),
-            ("current_cow_size_age", "0".to_owned()),
-            ("rdb_changes_since_last_save", shards.sum("changes_since_checkpoint").to_string()),
-            ("rdb_bgsave_in_progress", in_progress()),
-            ("rdb_last_save_time", last_save(shards).to_string()),
-            ("rdb_last_bgsave_status", status("checkpoint_failed")),
-            ("rdb_last_bgsave_time_sec", seconds("last_checkpoint_took_s")),
-            ("rdb_current_bgsave_time_sec", seconds("checkpoint_running_s")),
-            ("rdb_saves", saves()),
-            ("rdb_last_cow_size", "0".to_owned()),
-            ("aof_enabled", u8::from(self.has_aof()).to_string()),
-            ("aof_rewrite_in_progress", in_progress()),
-            ("aof_rewrite_scheduled", "0".to_owned()),
-            ("aof_last_rewrite_time_sec", seconds("last_checkpoint_took_s")),
-            ("aof_current_rewrite_time_sec", seconds("checkpoint_running_s")),
-            ("aof_last_cow_size", "0".to_owned()),
-            ("aof_rewrites", saves()),
-            ("aof_last_bgrewrite_status", status("checkpoint_failed")),
-            ("aof_last_write_status", status("disk_full")),
-            ("module_fork_in_progress", "0".to_owned()),
-            ("module_fork_last_cow_size", "0".to_owned()),
-        ])
-    }
+pub(super) fn info_persistence(base: &Base, shards: &ShardNumbers) -> String {
+    let is_saving = shards.shards.iter().any(|shard| {
+        shard.is_set("checkpoint_in_progress")
+            || shard.is_set(REQUESTED_INDEX) && !shard.is_set("checkpoint_failed")
+    });
+    let in_progress = || u8::from(is_saving).to_string();
+    let status = |name| if shards.most(name) > 0 { "err" } else { "ok" }.to_owned();
+    let seconds = |name| shards.numbers(name).max().map_or(-1, |it| it as i64).to_string();
+    // Each BGSAVE counts once, however many shards there are.
+    let saves = || shards.most("checkpoints").to_string();
+    // Nothing forks, so the copy-on-write figures are zero.
+    lines(&[
+        ("loading", "0".to_owned()),
+        ("async_loading", "0".to_owned()),
+        ("current_cow_peak", "0".to_owned()),
+        ("current_cow_size", "0".to_owned()),
+        ("current_cow_size_age", "0".to_owned()),
+        ("rdb_changes_since_last_save", shards.sum("changes_since_checkpoint").to_string()),
+        ("rdb_bgsave_in_progress", in_progress()),
+        ("rdb_last_save_time", last_save(shards).to_string()),
+        ("rdb_last_bgsave_status", status("checkpoint_failed")),
+        ("rdb_last_bgsave_time_sec", seconds("last_checkpoint_took_s")),
+        ("rdb_current_bgsave_time_sec", seconds("checkpoint_running_s")),
+        ("rdb_saves", saves()),
+        ("rdb_last_cow_size", "0".to_owned()),
+        ("aof_enabled", u8::from(base.has_aof()).to_string()),
+        ("aof_rewrite_in_progress", in_progress()),
+        ("aof_rewrite_scheduled", "0".to_owned()),
+        ("aof_last_rewrite_time_sec", seconds("last_checkpoint_took_s")),
+        ("aof_current_rewrite_time_sec", seconds("checkpoint_running_s")),
+        ("aof_last_cow_size", "0".to_owned()),
+        ("aof_rewrites", saves()),
+        ("aof_last_bgrewrite_status", status("checkpoint_failed")),
+        ("aof_last_write_status", status("disk_full")),
+        ("module_fork_in_progress", "0".to_owned()),
+        ("module_fork_last_cow_size", "0".to_owned()),
+    ])
 }

@@ -5,6 +5,7 @@
 
 use super::number;
 use super::shard_info::{ShardInfo, info_request};
+use crate::core::base::Base;
 use crate::core::commands::inquiry::{Goal, Step};
 use crate::core::index::{ClientIndex, ShardIndex};
 use crate::core::upstream::{Kind, READ_COMMAND, Router};
@@ -57,13 +58,14 @@ pub(super) fn wait(
     request: &RawRequest,
     out: &mut BytesMut,
 ) {
-    match ReplicationWait::parse(core, request) {
+    match ReplicationWait::parse(&core.base, request) {
         Ok(mut wait) => {
-            let written = core.clients.get(index).map_or_default(|client| client.written_shards);
-            let map = core.upstream.map();
+            let written =
+                core.base.clients.get(index).map_or_default(|client| client.written_shards);
+            let map = core.base.upstream.map();
             let shards = map.serving_shards().iter().copied().filter(|it| written.contains(*it));
             wait.shards = shards.map(|shard| (shard, Progress::default())).collect();
-            core.inquire_for(index, Goal::Replication(wait));
+            core.inquiries.inquire_for(&mut core.base, index, Goal::Replication(wait));
         }
         Err(text) => encode::error(out, text),
     }
@@ -76,8 +78,9 @@ pub(crate) fn wait_at_once(
     request: &RawRequest,
     out: &mut BytesMut,
 ) {
-    let majority = Counts { local: 1, replicas: core.upstream.map().replicas_min() as i64 / 2 };
-    match ReplicationWait::parse(core, request).map(|wait| wait.level) {
+    let majority =
+        Counts { local: 1, replicas: core.base.upstream.map().replicas_min() as i64 / 2 };
+    match ReplicationWait::parse(&core.base, request).map(|wait| wait.level) {
         Ok(level) if level.is_implied_by_acknowledgement() => level.encode(majority, out),
         Ok(level) => level.encode(Counts::default(), out),
         Err(text) => encode::error(out, text),
@@ -86,7 +89,7 @@ pub(crate) fn wait_at_once(
 
 impl ReplicationWait {
     /// The errors are those of Redis, in its order.
-    fn parse(core: &WorkerCore, request: &RawRequest) -> Result<Self, &'static str> {
+    fn parse(base: &Base, request: &RawRequest) -> Result<Self, &'static str> {
         let integer = |at| number::<i64>(request.arg(at)).ok_or(respond::NOT_AN_INTEGER);
         let (level, wanted) = if request.len() == 3 {
             (Level::Stored, Counts { local: 0, replicas: integer(1)? })
@@ -97,19 +100,19 @@ impl ReplicationWait {
             let Ok(replicas @ 0..) = integer(2) else {
                 return Err("ERR value is out of range, must be positive");
             };
-            (Level::Synced(core.persistence()), Counts { local, replicas })
+            (Level::Synced(base.persistence()), Counts { local, replicas })
         };
         let timeout_ms = match integer(request.len() - 1) {
             Ok(..0) => return Err("ERR timeout is negative"),
-            Ok(ms) if ms.checked_add((core.unix_us / 1000) as i64).is_some() => ms as u64,
+            Ok(ms) if ms.checked_add((base.unix_us / 1000) as i64).is_some() => ms as u64,
             Ok(_) => return Err("ERR timeout is out of range"),
             Err(_) => return Err("ERR timeout is not an integer or out of range"),
         };
-        if wanted.local > 0 && !core.has_aof() {
+        if wanted.local > 0 && !base.has_aof() {
             return Err(NO_AOF);
         }
         let deadline_us =
-            (timeout_ms > 0).then(|| core.now_us.saturating_add(timeout_ms.saturating_mul(1000)));
+            (timeout_ms > 0).then(|| base.now_us.saturating_add(timeout_ms.saturating_mul(1000)));
         Ok(Self { level, wanted, deadline_us, shards: BTreeMap::new() })
     }
 

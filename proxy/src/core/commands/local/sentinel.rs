@@ -2,8 +2,10 @@
 //! the primary of every service. Each other proxy answers these questions and serves reads too, so it is both
 //! one of the other sentinels and a replica.
 
+use super::cluster::{announced_port, cluster_node_id, speaks_tls};
 use super::connection::help;
 use crate::core::WorkerCore;
+use crate::core::base::Base;
 use crate::core::index::ClientIndex;
 use bytes::BytesMut;
 use holdfast_proto::resp::{RawRequest, encode};
@@ -29,7 +31,7 @@ pub(crate) fn sentinel(
         let text = format!("ERR wrong number of arguments for 'sentinel|{name}' command");
         return encode::error(out, &text);
     }
-    let view = View::of(core, index);
+    let view = View::of(&core.base, index);
     match *name {
         "get-master-addr-by-name" => {
             encode::array(out, 2);
@@ -37,8 +39,8 @@ pub(crate) fn sentinel(
             encode::bulk(out, view.own.port.as_bytes());
         }
         "masters" => {
-            encode::array(out, core.settings.sentinel_names.len());
-            for service in &core.settings.sentinel_names {
+            encode::array(out, core.base.settings.sentinel_names.len());
+            for service in &core.base.settings.sentinel_names {
                 view.master(service.as_bytes(), out);
             }
         }
@@ -88,23 +90,25 @@ struct View {
 }
 
 impl View {
-    fn of(core: &WorkerCore, index: ClientIndex) -> Self {
-        let cluster = core.cluster_node_id();
+    fn of(base: &Base, index: ClientIndex) -> Self {
+        let cluster = cluster_node_id(base);
         let endpoint = |proxy: u64, host: &str, port: &str| Endpoint {
             id: format!("{}{:08x}", &cluster[..32], proxy as u32),
             host: host.to_owned(),
             port: port.to_owned(),
         };
         // Only one port of each is known. Behind a load balancer all have the same address.
-        let others: BTreeMap<_, _> = (core.topology.proxies.iter())
-            .filter(|proxy| proxy.id != core.config.proxy_id && proxy.tls == core.speaks_tls(index))
+        let others: BTreeMap<_, _> = (base.topology.proxies.iter())
+            .filter(|proxy| {
+                proxy.id != base.config.proxy_id && proxy.tls == speaks_tls(base, index)
+            })
             .filter_map(|proxy| Some((proxy.client_addr.rsplit_once(':')?, proxy.id)))
             .collect();
-        let port = core.announced_port(index).to_string();
+        let port = announced_port(base, index).to_string();
         Self {
-            own: endpoint(core.config.proxy_id, &core.config.announce_host, &port),
+            own: endpoint(base.config.proxy_id, &base.config.announce_host, &port),
             others: others.into_iter().map(|((host, port), id)| endpoint(id, host, port)).collect(),
-            resp3: core.clients.get(index).is_some_and(|client| client.resp3),
+            resp3: base.clients.get(index).is_some_and(|client| client.resp3),
         }
     }
 

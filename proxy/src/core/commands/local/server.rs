@@ -2,12 +2,12 @@
 
 use super::connection::{help, unknown_subcommand};
 use super::{is_word, number};
+use crate::core::base::Base;
 use crate::core::clients::Stall;
 use crate::core::index::ClientIndex;
 use crate::core::{WorkerCore, respond};
 use bytes::BytesMut;
 use holdfast_proto::command::{MALLOC_STATS, MEMORY_DOCTOR};
-
 use holdfast_proto::parameters::DebugCommand;
 use holdfast_proto::resp::{RawRequest, encode};
 use holdfast_proto::text;
@@ -18,15 +18,15 @@ pub(super) fn accept(_: &mut WorkerCore, _: ClientIndex, _: &RawRequest, out: &m
 
 pub(super) fn time(core: &mut WorkerCore, _: ClientIndex, _: &RawRequest, out: &mut BytesMut) {
     encode::array(out, 2);
-    encode::bulk(out, (core.unix_us / 1_000_000).to_string().as_bytes());
-    encode::bulk(out, (core.unix_us % 1_000_000).to_string().as_bytes());
+    encode::bulk(out, (core.base.unix_us / 1_000_000).to_string().as_bytes());
+    encode::bulk(out, (core.base.unix_us % 1_000_000).to_string().as_bytes());
 }
 
 pub(super) fn lolwut(core: &mut WorkerCore, _: ClientIndex, _: &RawRequest, out: &mut BytesMut) {
     let text = format!(
         "Holdfast {}: what was acknowledged, stays.\nRedis ver. {}\n",
         env!("CARGO_PKG_VERSION"),
-        core.settings.compatibility.redis_version()
+        core.base.settings.compatibility.redis_version()
     );
     encode::bulk(out, text.as_bytes());
 }
@@ -37,7 +37,7 @@ pub(super) fn monitor(
     _: &RawRequest,
     out: &mut BytesMut,
 ) {
-    core.begin_monitor(index);
+    core.monitors.begin_monitor(&mut core.base, &mut core.pubsub, index);
     encode::ok(out);
 }
 
@@ -48,7 +48,7 @@ pub(super) fn memory(
     request: &RawRequest,
     out: &mut BytesMut,
 ) {
-    let resp3 = core.clients.get(index).is_some_and(|client| client.resp3);
+    let resp3 = core.base.clients.get(index).is_some_and(|client| client.resp3);
     match request.arg(1).to_ascii_lowercase().as_slice() {
         b"doctor" => encode::verbatim(out, b"txt", MEMORY_DOCTOR, resp3),
         // Nodes give memory back by themselves.
@@ -77,12 +77,12 @@ const MEMORY_HELP: &[&str] = &[
 ];
 
 /// May the client use DEBUG (`enable-debug-command`)?
-pub(crate) fn may_debug(core: &WorkerCore, index: ClientIndex) -> bool {
-    match core.settings.enable_debug_command {
+pub(crate) fn may_debug(base: &Base, index: ClientIndex) -> bool {
+    match base.settings.enable_debug_command {
         DebugCommand::No => false,
         DebugCommand::Yes => true,
         DebugCommand::Local => {
-            core.clients.get(index).is_some_and(|client| client.addr.ip().is_loopback())
+            base.clients.get(index).is_some_and(|client| client.addr.ip().is_loopback())
         }
     }
 }
@@ -99,7 +99,7 @@ pub(crate) fn debug_at_once(
     request: &RawRequest,
     out: &mut BytesMut,
 ) {
-    if may_debug(core, index) && request.len() == 3 && is_word(request.arg(1), "sleep") {
+    if may_debug(&core.base, index) && request.len() == 3 && is_word(request.arg(1), "sleep") {
         return encode::ok(out);
     }
     debug(core, index, request, out);
@@ -112,12 +112,14 @@ pub(super) fn debug(
     request: &RawRequest,
     out: &mut BytesMut,
 ) {
-    if !may_debug(core, index) {
+    if !may_debug(&core.base, index) {
         return encode::error(out, respond::DEBUG_NOT_ALLOWED);
     }
     match request.arg(1).to_ascii_lowercase().as_slice() {
         b"sleep" if request.len() == 3 => match number::<f64>(request.arg(2)) {
-            Some(seconds) if seconds.is_finite() && seconds >= 0.0 => core.sleep(index, seconds),
+            Some(seconds) if seconds.is_finite() && seconds >= 0.0 => {
+                core.sleepers.sleep(&mut core.base, index, seconds)
+            }
             _ => encode::error(out, "ERR value is not a valid float"),
         },
         b"error" if request.len() == 3 => {
@@ -155,22 +157,22 @@ pub(super) fn debug(
 #[derive(Default)]
 pub(crate) struct Sleepers(Vec<(u64, ClientIndex, u32, u32)>);
 
-impl WorkerCore {
+impl Sleepers {
     /// DEBUG SLEEP: the client alone waits.
-    fn sleep(&mut self, index: ClientIndex, seconds: f64) {
-        let until_us = self.now_us.saturating_add((seconds * 1e6) as u64);
-        let Some(client) = self.clients.get_mut(index) else { return };
+    fn sleep(&mut self, base: &mut Base, index: ClientIndex, seconds: f64) {
+        let until_us = base.now_us.saturating_add((seconds * 1e6) as u64);
+        let Some(client) = base.clients.get_mut(index) else { return };
         let reply = client.expect_reply();
         client.stall = Stall::Reply(reply);
-        self.sleepers.0.push((until_us, index, client.generation, reply));
+        self.0.push((until_us, index, client.generation, reply));
     }
 
-    pub(in crate::core) fn wake_sleepers(&mut self) {
-        let now_us = self.now_us;
-        let due: Vec<_> = self.sleepers.0.extract_if(.., |(until, ..)| *until <= now_us).collect();
+    pub(crate) fn wake(&mut self, base: &mut Base) {
+        let now_us = base.now_us;
+        let due: Vec<_> = self.0.extract_if(.., |(until, ..)| *until <= now_us).collect();
         for (_, index, generation, reply) in due {
-            if self.clients.of_generation(index, generation).is_some() {
-                self.clients.answer(index, reply, encode::OK);
+            if base.clients.of_generation(index, generation).is_some() {
+                base.clients.answer(index, reply, encode::OK);
             }
         }
     }

@@ -13,10 +13,11 @@ pub(crate) mod room;
 mod seen;
 
 use super::Resolved;
+use crate::core::base::Base;
 use crate::core::clients::{Client, Place, Stall};
 use crate::core::index::{ClientIndex, LinkIndex, ShardIndex};
+use crate::core::respond;
 use crate::core::upstream::{Asker, Handle, Kind, Upstream};
-use crate::core::{WorkerCore, respond};
 use bytes::{Bytes, BytesMut};
 use holdfast_proto::acl::User;
 use holdfast_proto::frame::push::{Message, Registration, Source, Topic};
@@ -103,6 +104,8 @@ pub(crate) struct PubSub {
     in_flight: VecDeque<(u64, Handle)>,
     seen: Seen,
     targets: Vec<Target>,
+    /// For subscribers' patterns, until the next tick.
+    matching: Allowance,
 }
 
 /// A client that gets a message.
@@ -149,14 +152,17 @@ impl PubSub {
             in_flight: VecDeque::new(),
             seen: Seen::default(),
             targets: Vec::new(),
+            matching: Allowance::default(),
         }
     }
 
+    /// How much has been subscribed to and left so far.
     pub(crate) fn changes(&self) -> u64 {
         self.changes
     }
 
     pub(crate) fn tick(&mut self, now_us: u64) {
+        self.matching = Allowance::default();
         self.seen.tick(now_us);
     }
 
@@ -237,7 +243,7 @@ impl PubSub {
 
     /// Removes the patterns of the clients that have most, at least half of all, and names those clients with their generations.
     /// Patterns that are being left count: they are matched like any other, also when their client is gone.
-    fn remove_most_patterns(&mut self) -> BTreeSet<(ClientIndex, u32)> {
+    pub(crate) fn remove_most_patterns(&mut self) -> BTreeSet<(ClientIndex, u32)> {
         let mut by_client: BTreeMap<_, Vec<Bytes>> = BTreeMap::new();
         for (name, subscribers) in &self.topics[Topic::Pattern as usize] {
             for (&index, subscriber) in &subscribers.clients {
@@ -250,6 +256,7 @@ impl PubSub {
         for (&(index, _), names) in &by_client {
             names.iter().for_each(|name| self.remove(Topic::Pattern, name, index));
         }
+        self.matching = Allowance::default();
         by_client.into_keys().collect()
     }
 
@@ -326,6 +333,377 @@ impl PubSub {
         }
         self.in_flight.front().map_or(self.published + 1, |(number, _)| *number)
     }
+
+    pub(super) fn handle_subscription(
+        &mut self,
+        base: &mut Base,
+        index: ClientIndex,
+        resolved: Resolved,
+        request: RawRequest,
+    ) {
+        base.stats.commands += 1;
+        base.stats.count_local(resolved.index);
+        let mut out = BytesMut::new();
+        self.change_subscriptions(base, index, &request, &mut out);
+        let Some(client) = base.clients.get_mut(index) else { return };
+        let reply = client.expect_unmuted_reply();
+        self.answer_when_registered(base, index, reply, out);
+    }
+
+    /// Answers a client; if subscriptions have changed since `before`, when every node knows it.
+    pub(super) fn answer_after(
+        &mut self,
+        base: &mut Base,
+        before: u64,
+        index: ClientIndex,
+        reply: u32,
+        bytes: BytesMut,
+    ) {
+        if self.changes == before {
+            base.clients.answer(index, reply, &bytes);
+        } else {
+            self.answer_when_registered(base, index, reply, bytes);
+        }
+    }
+
+    /// Answers a client when every node knows of all changes so far.
+    pub(crate) fn answer_when_registered(
+        &mut self,
+        base: &mut Base,
+        index: ClientIndex,
+        reply: u32,
+        bytes: BytesMut,
+    ) {
+        let number = self.announcing();
+        if number <= self.confirmed {
+            return base.clients.answer(index, reply, &bytes);
+        }
+        let Some(client) = base.clients.get_mut(index).filter(|it| !it.cut) else { return };
+        client.withheld.add_reply(number, reply, bytes);
+        self.waiting.push_back((number, index, client.generation));
+        base.clients.pushed(index, 0);
+    }
+
+    /// Runs (UN)SUBSCRIBE and its kin; the reply is appended whatever the nodes know yet.
+    pub(super) fn change_subscriptions(
+        &mut self,
+        base: &mut Base,
+        index: ClientIndex,
+        request: &RawRequest,
+        out: &mut BytesMut,
+    ) {
+        let name = request.arg(0).to_ascii_lowercase();
+        let (topic, rest) = match name[0] {
+            b'p' => (Topic::Pattern, &name[1..]),
+            b's' if name[1] == b's' || name.starts_with(b"sun") => {
+                (Topic::ShardChannel, &name[1..])
+            }
+            _ => (Topic::Channel, &name[..]),
+        };
+        if rest.starts_with(b"un") {
+            self.unsubscribe(base, index, topic, request, &name, out);
+        } else {
+            self.subscribe(base, index, topic, request, &name, out);
+        }
+    }
+
+    fn subscribe(
+        &mut self,
+        base: &mut Base,
+        index: ClientIndex,
+        topic: Topic,
+        request: &RawRequest,
+        verb: &[u8],
+        out: &mut BytesMut,
+    ) {
+        let Some(client) = base.clients.get_mut(index) else { return };
+        let held = client.subscriptions.as_deref().map_or(0, Subscriptions::held_bytes);
+        let Some(_claim) = self.claim_room(held, topic, request.iter().skip(1)) else {
+            return encode::error(out, NO_ROOM);
+        };
+        for name in request.iter().skip(1) {
+            let all = client.subscriptions.get_or_insert_default();
+            if !all.names[topic as usize].contains(name) {
+                let name = Bytes::copy_from_slice(name);
+                all.bytes += name.len() + SUBSCRIPTION_BYTES;
+                all.names[topic as usize].insert(name.clone());
+                self.add(topic, &name, index, client.generation);
+            }
+            encode_change(out, client, verb, Some(name), topic);
+        }
+    }
+
+    fn unsubscribe(
+        &mut self,
+        base: &mut Base,
+        index: ClientIndex,
+        topic: Topic,
+        request: &RawRequest,
+        verb: &[u8],
+        out: &mut BytesMut,
+    ) {
+        let Some(client) = base.clients.get_mut(index) else { return };
+        let mut names: Vec<Bytes> = request.iter().skip(1).map(Bytes::copy_from_slice).collect();
+        if names.is_empty() {
+            let all = client.subscriptions.as_ref();
+            names = all.into_iter().flat_map(|all| all.names[topic as usize].clone()).collect();
+            if names.is_empty() {
+                encode_change(out, client, verb, None, topic);
+            }
+        }
+        for name in names {
+            if let Some(all) = &mut client.subscriptions
+                && all.names[topic as usize].remove(&name)
+            {
+                all.bytes -= name.len() + SUBSCRIPTION_BYTES;
+                self.leave(topic, &name, index);
+            }
+            encode_change(out, client, verb, Some(&name), topic);
+        }
+        if client.subscriptions.as_ref().is_some_and(|all| all.is_empty()) {
+            client.subscriptions = None;
+        }
+    }
+
+    /// RESET, or the client is gone: its subscriptions end without a word.
+    pub(crate) fn forget_subscriptions(
+        &mut self,
+        index: ClientIndex,
+        subscriptions: Option<Box<Subscriptions>>,
+    ) {
+        let Some(subscriptions) = subscriptions else { return };
+        for topic in Topic::ALL {
+            for name in &subscriptions.names[topic as usize] {
+                self.remove(topic, name, index);
+            }
+        }
+    }
+
+    // ---- registration ----------------------------------------------------------------------------
+
+    /// Tells the nodes what changed since the last time.
+    pub(crate) fn register_changes(&mut self, base: &mut Base) {
+        if self.changed.is_empty() {
+            return;
+        }
+        let mut entries = self.take_changes().freeze();
+        while !self.changed.is_empty() {
+            base.upstream.write_to_all(&Frame::Register { number: self.number, entries });
+            entries = self.take_changes().freeze();
+        }
+        self.number += 1;
+        self.unconfirmed_since_us.get_or_insert(base.now_us);
+        let frame = Frame::Register { number: self.number, entries };
+        base.upstream.write_to_all(&frame);
+    }
+
+    /// Tells a node everything: its link is new.
+    pub(crate) fn register_everything(&mut self, base: &mut Base, link: LinkIndex) {
+        if self.number == 0 {
+            return;
+        }
+        let mut entries = BytesMut::new();
+        for topic in Topic::ALL {
+            for (name, subscribers) in &self.topics[topic as usize] {
+                if !fits(&entries, name) {
+                    let entries = entries.split().freeze();
+                    // Not the last one: its confirmation says nothing.
+                    base.upstream.write(link, &Frame::Register { number: 0, entries });
+                }
+                Registration { topic, name, clients: subscribers.staying() }.encode(&mut entries);
+            }
+        }
+        let frame = Frame::Register { number: self.number, entries: entries.freeze() };
+        base.upstream.write(link, &frame);
+    }
+
+    /// A node has taken note of a registration.
+    pub(crate) fn handle_registered(&mut self, base: &mut Base, link: LinkIndex, number: u64) {
+        base.upstream.note_registered(link, number);
+        self.confirm_subscriptions(base);
+    }
+
+    /// Answers what waited for all nodes to know.
+    pub(crate) fn confirm_subscriptions(&mut self, base: &mut Base) {
+        let Some(since_us) = self.unconfirmed_since_us else { return };
+        let mut confirmed = base.upstream.registered().unwrap_or(self.confirmed);
+        if confirmed > self.confirmed {
+            self.note_progress(base.now_us);
+        } else if base.now_us >= since_us + CONFIRM_AFTER_US {
+            confirmed = self.number;
+        }
+        self.confirmed = confirmed.max(self.confirmed);
+        if self.confirmed >= self.number {
+            self.unconfirmed_since_us = None;
+        }
+        self.forget_left();
+        while let Some((_, index, generation)) =
+            self.waiting.pop_front_if(|(number, ..)| *number <= self.confirmed)
+        {
+            let client = base.clients.of_generation(index, generation);
+            if let Some(reply) = client.and_then(|client| client.withheld.release_oldest()) {
+                base.clients.answer(index, reply.number, &reply.bytes);
+                base.clients.pushed(index, reply.messages_len);
+            }
+        }
+    }
+
+    /// Something has come from a node that may stand ahead of its confirmation, as may messages that a leaving client is still to get.
+    pub(crate) fn note_backlog(&mut self, base: &Base, link: LinkIndex) {
+        if base.upstream.registered_at(link) <= self.confirmed {
+            self.note_progress(base.now_us);
+        }
+    }
+
+    // ---- messages --------------------------------------------------------------------------------
+
+    pub(super) fn publish(
+        &mut self,
+        base: &mut Base,
+        index: ClientIndex,
+        resolved: Resolved,
+        sharded: bool,
+        request: RawRequest,
+    ) {
+        let slot = Slot::of_key(request.arg(1));
+        let Some(shard) = base.upstream.map().shard_of(slot) else {
+            return base.reject(index, resolved.index, respond::SLOT_NOT_SERVED);
+        };
+        if base.upstream.has_no_room(shard) {
+            return base.park_for_shard(index, shard, request);
+        }
+        if let Some(reply) = write_elsewhere(base, index, shard) {
+            return base.clients.park(index, request, Stall::Reply(reply));
+        }
+        // The client may have subscribed in the same breath.
+        self.register_changes(base);
+        let Some(client) = base.clients.get(index) else { return };
+        let client = Source::client_of(client.generation);
+        let oldest = self.oldest_in_flight(&base.upstream);
+        self.published += 1;
+        let number = self.published;
+        let message = Message {
+            source: Source::Worker { worker: self.publisher, client, number, oldest },
+            sharded,
+            resent: false,
+            channel: request.arg(1),
+            payload: request.arg(2),
+        };
+        let mut body = BytesMut::with_capacity(message.encoded_len());
+        message.encode(&mut body);
+        let kind = Kind::Read(ReadOp::Publish);
+        let sent = base.submit_for(index, resolved.index, kind, shard, slot, body.freeze(), 0);
+        if let Some((_, handle)) = sent {
+            self.in_flight.push_back((number, handle));
+        }
+    }
+
+    /// Decodes a node's message. `None`: it is malformed, late or a duplicate.
+    pub(crate) fn accept_message<'a>(
+        &mut self,
+        base: &mut Base,
+        link: LinkIndex,
+        encoded: &'a [u8],
+    ) -> Option<Message<'a>> {
+        let origin = base.upstream.take_origin(link);
+        let Ok(message) = Message::decode(encoded) else {
+            tracing::error!("a node sent a malformed message");
+            return None;
+        };
+        if let Some(origin) = origin
+            && self.seen.is_late(Slot::of_key(message.channel), origin, base.now_us)
+        {
+            base.stats.messages_late += 1;
+            return None;
+        }
+        if !self.seen.is_new(&message, base.now_us) {
+            base.stats.messages_repeated += 1;
+            return None;
+        }
+        Some(message)
+    }
+
+    /// Whether matching patterns has taken too long since the last tick.
+    pub(crate) fn is_matching_slow(&self) -> bool {
+        self.matching.taken() > Allowance::STEPS_AT_A_STRETCH
+    }
+
+    /// Gives an accepted message to the subscribers of its channel and of matching patterns.
+    pub(crate) fn deliver_message(
+        &mut self,
+        base: &mut Base,
+        link: LinkIndex,
+        message: &Message<'_>,
+    ) {
+        let topic = if message.sharded { Topic::ShardChannel } else { Topic::Channel };
+        let registered = base.upstream.registered_at(link);
+        self.note_backlog(base, link);
+        let publisher = self.publisher_of(message.source, &base.upstream);
+        self.push_to(base, registered, (topic, message.channel), publisher, |out, resp3| {
+            encode_message(out, message, resp3)
+        });
+        if !message.sharded {
+            let patterns = &self.topics[Topic::Pattern as usize];
+            let mut matches = self.matching.matcher(message.channel);
+            let matching: Vec<Bytes> =
+                patterns.keys().filter(move |pattern| matches(pattern)).cloned().collect();
+            for pattern in matching {
+                self.push_to(
+                    base,
+                    registered,
+                    (Topic::Pattern, &pattern),
+                    publisher,
+                    |out, resp3| {
+                        encode::push(out, 4, resp3);
+                        encode::bulk(out, b"pmessage");
+                        encode::bulk(out, &pattern);
+                        encode::bulk(out, message.channel);
+                        encode::bulk(out, message.payload);
+                    },
+                );
+            }
+        }
+    }
+
+    /// Gives a message to the clients of a name, as a node knows them by registration `registered`; to its publisher after the reply to PUBLISH.
+    fn push_to(
+        &mut self,
+        base: &mut Base,
+        registered: u64,
+        (topic, name): (Topic, &[u8]),
+        publisher: Option<Asker>,
+        write: impl Fn(&mut BytesMut, bool),
+    ) {
+        let mut encoded = [None, None];
+        let mut targets = std::mem::take(&mut self.targets);
+        self.collect(registered, topic, name, &mut targets);
+        for &Target { client: index, generation, place } in &targets {
+            let Some(client) = base.clients.of_generation(index, generation).filter(|it| !it.cut)
+            else {
+                // Or each of the messages that wait on the link would come here again.
+                self.remove(topic, &Bytes::copy_from_slice(name), index);
+                continue;
+            };
+            let resp3 = client.resp3;
+            let bytes: &Bytes = encoded[usize::from(resp3)].get_or_insert_with(|| {
+                let mut out = BytesMut::new();
+                write(&mut out, resp3);
+                out.freeze()
+            });
+            let own = publisher.filter(|asker| asker.client == index).map(|asker| asker.reply);
+            let withheld =
+                own.is_none().then(|| client.withheld.add_message(place, bytes)).flatten();
+            let backlog = withheld.unwrap_or_else(|| {
+                match client.awaited_by_push(own, client.script_reply) {
+                    Some(reply) => client.push_after(reply, bytes),
+                    None => client.push(bytes),
+                }
+            });
+            base.stats.messages_delivered += 1;
+            base.clients.pushed(index, backlog);
+        }
+        self.targets = targets;
+    }
 }
 
 impl Subscribers {
@@ -390,398 +768,16 @@ pub(crate) fn confinement_error(client: &Client, name: &str) -> Option<String> {
     })
 }
 
-/// Runs (UN)SUBSCRIBE and its kin; the reply is appended whatever the nodes know yet.
-pub(crate) fn run_subscription(
-    core: &mut WorkerCore,
-    index: ClientIndex,
-    request: &RawRequest,
-    out: &mut BytesMut,
-) {
-    let name = request.arg(0).to_ascii_lowercase();
-    let (topic, rest) = match name[0] {
-        b'p' => (Topic::Pattern, &name[1..]),
-        b's' if name[1] == b's' || name.starts_with(b"sun") => (Topic::ShardChannel, &name[1..]),
-        _ => (Topic::Channel, &name[..]),
-    };
-    if rest.starts_with(b"un") {
-        core.unsubscribe(index, topic, request, &name, out);
-    } else {
-        core.subscribe(index, topic, request, &name, out);
-    }
-}
-
-impl WorkerCore {
-    pub(crate) fn handle_push_command(
-        &mut self,
-        index: ClientIndex,
-        resolved: Resolved,
-        command: PushCommand,
-        request: RawRequest,
-    ) {
-        match command {
-            PushCommand::Subscription => self.handle_subscription(index, resolved, request),
-            PushCommand::Publish { sharded } => self.publish(index, resolved, sharded, request),
-            PushCommand::Introspect if request.arg(1).eq_ignore_ascii_case(b"help") => {
-                let mut out = BytesMut::new();
-                pubsub_help(self, index, &request, &mut out);
-                self.reply_with(index, |reply| reply.extend_from_slice(&out));
-            }
-            PushCommand::Introspect => {
-                // The client may have subscribed in the same breath.
-                self.register_changes();
-                self.route_data(index, resolved, request);
-            }
-        }
-    }
-
-    fn handle_subscription(&mut self, index: ClientIndex, resolved: Resolved, request: RawRequest) {
-        self.stats.commands += 1;
-        self.stats.count_local(resolved.index);
-        let mut out = BytesMut::new();
-        run_subscription(self, index, &request, &mut out);
-        let Some(client) = self.clients.get_mut(index) else { return };
-        let reply = client.expect_unmuted_reply();
-        self.answer_when_registered(index, reply, out);
-    }
-
-    /// How much has been subscribed to and left so far.
-    pub(crate) fn subscription_changes(&self) -> u64 {
-        self.pubsub.changes()
-    }
-
-    /// Answers a client; if subscriptions have changed since `before`, when every node knows it.
-    pub(crate) fn answer_after(
-        &mut self,
-        before: u64,
-        index: ClientIndex,
-        reply: u32,
-        bytes: BytesMut,
-    ) {
-        if self.pubsub.changes == before {
-            self.clients.answer(index, reply, &bytes);
-        } else {
-            self.answer_when_registered(index, reply, bytes);
-        }
-    }
-
-    /// Answers a client when every node knows of all changes so far.
-    pub(crate) fn answer_when_registered(
-        &mut self,
-        index: ClientIndex,
-        reply: u32,
-        bytes: BytesMut,
-    ) {
-        let number = self.pubsub.announcing();
-        if number <= self.pubsub.confirmed {
-            return self.clients.answer(index, reply, &bytes);
-        }
-        let Some(client) = self.clients.get_mut(index).filter(|it| !it.cut) else { return };
-        client.withheld.add_reply(number, reply, bytes);
-        self.pubsub.waiting.push_back((number, index, client.generation));
-        self.clients.pushed(index, 0);
-    }
-
-    fn subscribe(
-        &mut self,
-        index: ClientIndex,
-        topic: Topic,
-        request: &RawRequest,
-        verb: &[u8],
-        out: &mut BytesMut,
-    ) {
-        let Some(client) = self.clients.get_mut(index) else { return };
-        let held = client.subscriptions.as_deref().map_or(0, Subscriptions::held_bytes);
-        let Some(_claim) = self.pubsub.claim_room(held, topic, request.iter().skip(1)) else {
-            return encode::error(out, NO_ROOM);
-        };
-        for name in request.iter().skip(1) {
-            let all = client.subscriptions.get_or_insert_default();
-            if !all.names[topic as usize].contains(name) {
-                let name = Bytes::copy_from_slice(name);
-                all.bytes += name.len() + SUBSCRIPTION_BYTES;
-                all.names[topic as usize].insert(name.clone());
-                self.pubsub.add(topic, &name, index, client.generation);
-            }
-            encode_change(out, client, verb, Some(name), topic);
-        }
-    }
-
-    fn unsubscribe(
-        &mut self,
-        index: ClientIndex,
-        topic: Topic,
-        request: &RawRequest,
-        verb: &[u8],
-        out: &mut BytesMut,
-    ) {
-        let Some(client) = self.clients.get_mut(index) else { return };
-        let mut names: Vec<Bytes> = request.iter().skip(1).map(Bytes::copy_from_slice).collect();
-        if names.is_empty() {
-            let all = client.subscriptions.as_ref();
-            names = all.into_iter().flat_map(|all| all.names[topic as usize].clone()).collect();
-            if names.is_empty() {
-                encode_change(out, client, verb, None, topic);
-            }
-        }
-        for name in names {
-            if let Some(all) = &mut client.subscriptions
-                && all.names[topic as usize].remove(&name)
-            {
-                all.bytes -= name.len() + SUBSCRIPTION_BYTES;
-                self.pubsub.leave(topic, &name, index);
-            }
-            encode_change(out, client, verb, Some(&name), topic);
-        }
-        if client.subscriptions.as_ref().is_some_and(|all| all.is_empty()) {
-            client.subscriptions = None;
-        }
-    }
-
-    /// RESET, or the client is gone: its subscriptions end without a word.
-    pub(crate) fn forget_subscriptions(
-        &mut self,
-        index: ClientIndex,
-        subscriptions: Option<Box<Subscriptions>>,
-    ) {
-        let Some(subscriptions) = subscriptions else { return };
-        for topic in Topic::ALL {
-            for name in &subscriptions.names[topic as usize] {
-                self.pubsub.remove(topic, name, index);
-            }
-        }
-    }
-
-    // ---- registration ----------------------------------------------------------------------------
-
-    /// Tells the nodes what changed since the last time.
-    pub(crate) fn register_changes(&mut self) {
-        if self.pubsub.changed.is_empty() {
-            return;
-        }
-        let mut entries = self.pubsub.take_changes().freeze();
-        while !self.pubsub.changed.is_empty() {
-            self.upstream.write_to_all(&Frame::Register { number: self.pubsub.number, entries });
-            entries = self.pubsub.take_changes().freeze();
-        }
-        self.pubsub.number += 1;
-        self.pubsub.unconfirmed_since_us.get_or_insert(self.now_us);
-        let frame = Frame::Register { number: self.pubsub.number, entries };
-        self.upstream.write_to_all(&frame);
-    }
-
-    /// Tells a node everything: its link is new.
-    pub(crate) fn register_everything(&mut self, link: LinkIndex) {
-        if self.pubsub.number == 0 {
-            return;
-        }
-        let mut entries = BytesMut::new();
-        for topic in Topic::ALL {
-            for (name, subscribers) in &self.pubsub.topics[topic as usize] {
-                if !fits(&entries, name) {
-                    let entries = entries.split().freeze();
-                    // Not the last one: its confirmation says nothing.
-                    self.upstream.write(link, &Frame::Register { number: 0, entries });
-                }
-                Registration { topic, name, clients: subscribers.staying() }.encode(&mut entries);
-            }
-        }
-        let frame = Frame::Register { number: self.pubsub.number, entries: entries.freeze() };
-        self.upstream.write(link, &frame);
-    }
-
-    /// A node has taken note of a registration.
-    pub(crate) fn handle_registered(&mut self, link: LinkIndex, number: u64) {
-        self.upstream.note_registered(link, number);
-        self.confirm_subscriptions();
-    }
-
-    /// Answers what waited for all nodes to know.
-    pub(crate) fn confirm_subscriptions(&mut self) {
-        let Some(since_us) = self.pubsub.unconfirmed_since_us else { return };
-        let mut confirmed = self.upstream.registered().unwrap_or(self.pubsub.confirmed);
-        if confirmed > self.pubsub.confirmed {
-            self.pubsub.note_progress(self.now_us);
-        } else if self.now_us >= since_us + CONFIRM_AFTER_US {
-            confirmed = self.pubsub.number;
-        }
-        self.pubsub.confirmed = confirmed.max(self.pubsub.confirmed);
-        if self.pubsub.confirmed >= self.pubsub.number {
-            self.pubsub.unconfirmed_since_us = None;
-        }
-        self.pubsub.forget_left();
-        while let Some((_, index, generation)) =
-            self.pubsub.waiting.pop_front_if(|(number, ..)| *number <= self.pubsub.confirmed)
-        {
-            let client = self.clients.of_generation(index, generation);
-            if let Some(reply) = client.and_then(|client| client.withheld.release_oldest()) {
-                self.clients.answer(index, reply.number, &reply.bytes);
-                self.clients.pushed(index, reply.messages_len);
-            }
-        }
-    }
-
-    /// Something has come from a node that may stand ahead of its confirmation, as may messages that a leaving client is still to get.
-    pub(crate) fn note_backlog(&mut self, link: LinkIndex) {
-        if self.upstream.registered_at(link) <= self.pubsub.confirmed {
-            self.pubsub.note_progress(self.now_us);
-        }
-    }
-
-    // ---- messages --------------------------------------------------------------------------------
-
-    fn publish(
-        &mut self,
-        index: ClientIndex,
-        resolved: Resolved,
-        sharded: bool,
-        request: RawRequest,
-    ) {
-        let slot = Slot::of_key(request.arg(1));
-        let Some(shard) = self.upstream.map().shard_of(slot) else {
-            return self.reject(index, resolved.index, respond::SLOT_NOT_SERVED);
-        };
-        if self.upstream.has_no_room(shard) {
-            return self.park_for_shard(index, shard, request);
-        }
-        if let Some(reply) = self.write_elsewhere(index, shard) {
-            return self.clients.park(index, request, Stall::Reply(reply));
-        }
-        // The client may have subscribed in the same breath.
-        self.register_changes();
-        let Some(client) = self.clients.get(index) else { return };
-        let client = Source::client_of(client.generation);
-        let oldest = self.pubsub.oldest_in_flight(&self.upstream);
-        self.pubsub.published += 1;
-        let number = self.pubsub.published;
-        let message = Message {
-            source: Source::Worker { worker: self.pubsub.publisher, client, number, oldest },
-            sharded,
-            resent: false,
-            channel: request.arg(1),
-            payload: request.arg(2),
-        };
-        let mut body = BytesMut::with_capacity(message.encoded_len());
-        message.encode(&mut body);
-        let kind = Kind::Read(ReadOp::Publish);
-        let sent = self.submit_for(index, resolved.index, kind, shard, slot, body.freeze(), 0);
-        if let Some((_, handle)) = sent {
-            self.pubsub.in_flight.push_back((number, handle));
-        }
-    }
-
-    /// Whoever gets a message sees what its publisher had written before: on the channel's shard
-    /// the message waits for the client's writes there; here, for those to other shards. The reply
-    /// to wait for, if there are any.
-    fn write_elsewhere(&self, index: ClientIndex, shard: ShardIndex) -> Option<u32> {
-        let client = self.clients.get(index)?;
-        let open = client
-            .last_writes
-            .iter()
-            .any(|write| write.shard != shard && self.upstream.is_open(write.request));
-        if open { client.last_outstanding() } else { None }
-    }
-
-    /// A message for some of this worker's clients.
-    pub(crate) fn handle_message(&mut self, link: LinkIndex, encoded: &[u8]) {
-        let origin = self.upstream.take_origin(link);
-        let Ok(message) = Message::decode(encoded) else {
-            tracing::error!("a node sent a malformed message");
-            return;
-        };
-        if let Some(origin) = origin
-            && self.pubsub.seen.is_late(Slot::of_key(message.channel), origin, self.now_us)
-        {
-            self.stats.messages_late += 1;
-            return;
-        }
-        if !self.pubsub.seen.is_new(&message, self.now_us) {
-            self.stats.messages_repeated += 1;
-            return;
-        }
-        if self.matching.taken() > Allowance::STEPS_AT_A_STRETCH {
-            self.shed_patterns();
-        }
-        let topic = if message.sharded { Topic::ShardChannel } else { Topic::Channel };
-        let registered = self.upstream.registered_at(link);
-        self.note_backlog(link);
-        let publisher = self.pubsub.publisher_of(message.source, &self.upstream);
-        self.push_to(registered, (topic, message.channel), publisher, |out, resp3| {
-            encode_message(out, &message, resp3)
-        });
-        if !message.sharded {
-            let patterns = &self.pubsub.topics[Topic::Pattern as usize];
-            let mut matches = self.matching.matcher(message.channel);
-            let matching: Vec<Bytes> =
-                patterns.keys().filter(move |pattern| matches(pattern)).cloned().collect();
-            for pattern in matching {
-                self.push_to(registered, (Topic::Pattern, &pattern), publisher, |out, resp3| {
-                    encode::push(out, 4, resp3);
-                    encode::bulk(out, b"pmessage");
-                    encode::bulk(out, &pattern);
-                    encode::bulk(out, message.channel);
-                    encode::bulk(out, message.payload);
-                });
-            }
-        }
-    }
-
-    /// Disconnects the clients with the most patterns, which together have at least half of all. So nobody misses a message unawares.
-    #[cold]
-    fn shed_patterns(&mut self) {
-        let shed = self.pubsub.remove_most_patterns();
-        tracing::warn!(
-            clients = shed.len(),
-            "matching takes too long: the clients with most patterns are disconnected"
-        );
-        for (index, generation) in shed {
-            if self.clients.of_generation(index, generation).is_some() {
-                self.dismiss(index);
-                self.clients.mark(index);
-            }
-        }
-        // Only then are their patterns gone.
-        self.register_changes();
-        self.matching = Allowance::default();
-    }
-
-    /// Gives a message to the clients of a name, as a node knows them by registration `registered`; to its publisher after the reply to PUBLISH.
-    fn push_to(
-        &mut self,
-        registered: u64,
-        (topic, name): (Topic, &[u8]),
-        publisher: Option<Asker>,
-        write: impl Fn(&mut BytesMut, bool),
-    ) {
-        let mut encoded = [None, None];
-        let mut targets = std::mem::take(&mut self.pubsub.targets);
-        self.pubsub.collect(registered, topic, name, &mut targets);
-        for &Target { client: index, generation, place } in &targets {
-            let Some(client) = self.clients.of_generation(index, generation).filter(|it| !it.cut)
-            else {
-                // Or each of the messages that wait on the link would come here again.
-                self.pubsub.remove(topic, &Bytes::copy_from_slice(name), index);
-                continue;
-            };
-            let resp3 = client.resp3;
-            let bytes: &Bytes = encoded[usize::from(resp3)].get_or_insert_with(|| {
-                let mut out = BytesMut::new();
-                write(&mut out, resp3);
-                out.freeze()
-            });
-            let own = publisher.filter(|asker| asker.client == index).map(|asker| asker.reply);
-            let withheld =
-                own.is_none().then(|| client.withheld.add_message(place, bytes)).flatten();
-            let backlog = withheld.unwrap_or_else(|| {
-                match client.awaited_by_push(own, client.script_reply) {
-                    Some(reply) => client.push_after(reply, bytes),
-                    None => client.push(bytes),
-                }
-            });
-            self.stats.messages_delivered += 1;
-            self.clients.pushed(index, backlog);
-        }
-        self.pubsub.targets = targets;
-    }
+/// Whoever gets a message sees what its publisher had written before: on the channel's shard
+/// the message waits for the client's writes there; here, for those to other shards. The reply
+/// to wait for, if there are any.
+fn write_elsewhere(base: &Base, index: ClientIndex, shard: ShardIndex) -> Option<u32> {
+    let client = base.clients.get(index)?;
+    let open = client
+        .last_writes
+        .iter()
+        .any(|write| write.shard != shard && base.upstream.is_open(write.request));
+    if open { client.last_outstanding() } else { None }
 }
 
 /// One element of the reply to (UN)SUBSCRIBE.
@@ -808,24 +804,9 @@ fn encode_message(out: &mut BytesMut, message: &Message<'_>, resp3: bool) {
     encode::bulk(out, message.payload);
 }
 
-pub(crate) fn pubsub_help(_: &mut WorkerCore, _: ClientIndex, _: &RawRequest, out: &mut BytesMut) {
-    crate::core::commands::local::help(
-        out,
-        &[
-            "PUBSUB <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
-            "CHANNELS [<pattern>]",
-            "    Return the currently active channels matching a <pattern> (default: '*').",
-            "NUMPAT",
-            "    Return number of subscriptions to patterns.",
-            "NUMSUB [<channel> ...]",
-            "    Return the number of subscribers for the specified channels, excluding",
-            "    pattern subscriptions(default: no channels).",
-            "SHARDCHANNELS [<pattern>]",
-            "    Return the currently active shard level channels matching a <pattern> (default: '*').",
-            "SHARDNUMSUB [<shardchannel> ...]",
-            "    Return the number of subscribers for the specified shard level channel(s)",
-            "HELP",
-            "    Prints this help.",
-        ],
-    );
+#[cfg(test)]
+impl PubSub {
+    pub(crate) fn set_matching(&mut self, matching: Allowance) {
+        self.matching = matching;
+    }
 }

@@ -1,8 +1,8 @@
 //! The `MGET`s that follow each other in a pipeline are read as one, so that they share the rounds and one instant.
 
-use crate::core::WorkerCore;
+use crate::core::base::Base;
 use crate::core::clients::Stall;
-use crate::core::commands::Resolved;
+use crate::core::commands::{Resolved, SnapshotReads};
 use crate::core::index::ClientIndex;
 use crate::core::upstream::Asker;
 use bytes::BytesMut;
@@ -17,24 +17,29 @@ const BYTES_MAX: usize = 64 << 10;
 pub(super) type Member = (Asker, RawRequest);
 
 /// Reads that are not sent yet, since the client may have sent more.
-pub(crate) struct Group {
+pub(super) struct Group {
     resolved: Resolved,
     members: Vec<Member>,
     keys: usize,
     bytes: usize,
 }
 
-impl WorkerCore {
+impl SnapshotReads {
+    pub(crate) fn has_group(&self) -> bool {
+        self.group.is_some()
+    }
+
     /// Whether a client's command is read with those before it.
-    pub(in crate::core::commands) fn joins_group(
+    pub(crate) fn joins_group(
         &self,
+        base: &Base,
         index: ClientIndex,
         resolved: Resolved,
         request: &RawRequest,
     ) -> bool {
-        self.snapshot_group.as_ref().is_some_and(|group| {
+        self.group.as_ref().is_some_and(|group| {
             // With tracking, what is remembered depends on the command before.
-            self.clients.get(index).is_some_and(|client| client.tracking.is_none())
+            base.clients.get(index).is_some_and(|client| client.tracking.is_none())
                 && group.members[0].0.client == index
                 && resolved.spec.name == "mget"
                 && group.keys + request.len() <= KEYS_MAX
@@ -44,17 +49,17 @@ impl WorkerCore {
 
     pub(super) fn add_to_group(&mut self, asker: Asker, resolved: Resolved, request: RawRequest) {
         let empty = || Group { resolved, members: Vec::new(), keys: 0, bytes: 0 };
-        let group = self.snapshot_group.get_or_insert_with(empty);
+        let group = self.group.get_or_insert_with(empty);
         (group.keys, group.bytes) =
             (group.keys + request.len() - 1, group.bytes + request.raw.len());
         group.members.push((asker, request));
     }
 
     /// Sends the group, if there is one. Returns the reply that its client waits for then.
-    pub(crate) fn close_group(&mut self) -> Option<Asker> {
-        let Group { resolved, members, keys, bytes } = self.snapshot_group.take()?;
+    pub(crate) fn close_group(&mut self, base: &mut Base) -> Option<Asker> {
+        let Group { resolved, members, keys, bytes } = self.group.take()?;
         let (last, first) = (members.last()?.0, &members[0].1);
-        self.clients.of_generation(last.client, last.generation)?.stall = Stall::Reply(last.reply);
+        base.clients.of_generation(last.client, last.generation)?.stall = Stall::Reply(last.reply);
         let request = if members.len() == 1 {
             first.clone()
         } else {
@@ -66,7 +71,7 @@ impl WorkerCore {
             let args = Args::parse(&raw).expect("it was just encoded");
             RawRequest { raw: raw.freeze(), args }
         };
-        self.begin_snapshot(members, resolved, request);
+        self.begin_snapshot(base, members, resolved, request);
         Some(last)
     }
 }
