@@ -46,10 +46,6 @@ pub(super) struct Allowance {
 }
 
 impl Allowance {
-    fn is_in_debt(&self) -> bool {
-        self.spent_until_us > self.now_us + BURST_US
-    }
-
     /// Whether a request may have to wait.
     #[inline]
     pub(super) fn is_short(&self) -> bool {
@@ -68,10 +64,6 @@ impl Allowance {
     /// The present local command has run for no client of this worker.
     pub(super) fn forget_local_work(&mut self) {
         self.local_work = 0;
-    }
-
-    fn is_owed_by(&self, client: &Client) -> bool {
-        client.spent_until_us > self.now_us + TRIFLE_US
     }
 
     pub(super) fn forget_departed(&mut self, clients: &mut Clients) {
@@ -211,6 +203,14 @@ impl Allowance {
         self.turn = None;
         let until_us = self.queue_spent_until_us + 2 * (self.booked_us - before_us);
         self.queue_spent_until_us = until_us.min(self.now_us + DEBT_US_MAX);
+    }
+
+    fn is_in_debt(&self) -> bool {
+        self.spent_until_us > self.now_us + BURST_US
+    }
+
+    fn is_owed_by(&self, client: &Client) -> bool {
+        client.spent_until_us > self.now_us + TRIFLE_US
     }
 }
 

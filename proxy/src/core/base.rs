@@ -3,7 +3,7 @@
 use super::allowance::{Allowance, STEPS_PER_DROPPED_REPLY};
 use super::clients::{Clients, ReplyMode, Stall};
 use super::commands::Locator;
-use super::commands::routing::{self, BODY_BYTES_MAX, Route};
+use super::commands::routing::Route;
 use super::index::{ClientIndex, ShardIndex};
 use super::upstream::{Asker, Draft, Handle, Kind, Owner, READ_COMMAND, Upstream, UpstreamConfig};
 use super::{Action, CoreConfig, Now, Stats, respond, stats};
@@ -19,6 +19,9 @@ use holdfast_proto::slot::Slot;
 use holdfast_proto::v1;
 use smallvec::SmallVec;
 use std::sync::Arc;
+
+/// With its headers a longer one would break the link that all clients share.
+pub(super) const BODY_BYTES_MAX: usize = holdfast_proto::frame::FRAME_LEN_MAX - 1024;
 
 /// The parts take it as an argument. It calls none of them.
 pub(crate) struct Base {
@@ -125,6 +128,7 @@ impl Base {
         self.clients.mark(index);
     }
 
+    /// Counts a command and takes a place among the replies, for which the client waits.
     pub(super) fn reserve_reply(&mut self, index: ClientIndex) -> Option<Asker> {
         self.stats.commands += 1;
         let client = self.clients.get_mut(index)?;
@@ -155,10 +159,8 @@ impl Base {
             && !spec.flags.has(flag::MOVABLEKEYS)
             && (self.settings.colocation_rules.is_empty() || spec.name != "move");
         if is_plain {
-            return routing::route_slot(
-                self,
-                self.settings.colocation_rules.slot_of(db, request.arg(1)),
-            );
+            let slot = self.settings.colocation_rules.slot_of(db, request.arg(1));
+            return self.locator().route_slot(slot);
         }
         let args: SmallVec<&[u8], 16> = request.iter().collect();
         self.locator().route(db, spec, &args)

@@ -27,8 +27,9 @@ impl WorkerCore {
     }
 
     pub(super) fn dismiss_if_draining(&mut self, index: ClientIndex) {
+        let base = &mut self.base;
         let Some(stage) = self.drain else { return };
-        let Some(client) = self.base.clients.get_mut(index) else { return };
+        let Some(client) = base.clients.get_mut(index) else { return };
         let has_begun = !client.input.is_empty()
             || client.parked.is_some()
             || client.transaction.is_some()
@@ -37,16 +38,14 @@ impl WorkerCore {
             // A WATCH that is not answered yet, for one.
             || client.stall != Stall::None && client.blocked.is_none();
         // As if its time were up: an element that is on its way still arrives.
-        client
-            .blocked
-            .take_if(|blocked| self.base.upstream.unblock(*blocked, UnblockReason::Released));
+        client.blocked.take_if(|blocked| base.upstream.unblock(*blocked, UnblockReason::Released));
         if client.closing || has_begun && stage == Drain::Patient {
             return;
         }
         client.parked = None;
         client.close_when_answered();
         client.closing = client.outstanding() == 0;
-        self.inquiries.end_replication_wait(&mut self.base, index, None);
-        self.base.clients.mark(index);
+        self.inquiries.end_replication_wait(base, index, None);
+        base.clients.mark(index);
     }
 }

@@ -39,15 +39,12 @@ impl WorkerCore {
 
     /// Once nothing more of a client's ended input can be executed, it is closed behind its last reply.
     pub(super) fn close_if_finished(&mut self, index: ClientIndex) {
-        let Some(client) = self.base.clients.get_mut(index).filter(|it| it.input_ended) else {
-            return;
-        };
+        let base = &mut self.base;
+        let Some(client) = base.clients.get_mut(index).filter(|it| it.input_ended) else { return };
         let unanswered = match (client.stall, client.blocked) {
-            (Stall::Reply(reply), Some(handle)) if self.base.upstream.is_waiting(handle) => {
-                Some(reply)
-            }
+            (Stall::Reply(reply), Some(handle)) if base.upstream.is_waiting(handle) => Some(reply),
             // It may find an element without waiting. Its answer tells.
-            (_, Some(handle)) => return self.base.upstream.forbid_waiting(handle),
+            (_, Some(handle)) => return base.upstream.forbid_waiting(handle),
             (Stall::None | Stall::Paused, None) => None,
             _ => return,
         };
@@ -55,10 +52,10 @@ impl WorkerCore {
         (client.stall, client.parked) = (Stall::None, None);
         client.close_when_answered();
         client.closing |= client.outstanding() == 0;
-        self.cross_shard.waits.abandon_blocked(&mut self.base, index, blocked);
+        self.cross_shard.waits.abandon_blocked(base, index, blocked);
         match unanswered {
-            Some(reply) => self.base.clients.answer(index, reply, b""),
-            None => self.base.clients.mark(index),
+            Some(reply) => base.clients.answer(index, reply, b""),
+            None => base.clients.mark(index),
         }
     }
 }

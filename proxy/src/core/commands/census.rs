@@ -123,7 +123,7 @@ impl Census {
     }
 
     /// Counts a command that may have several keys. `crosses`: they are on several shards.
-    pub(super) fn take_census(
+    pub(super) fn count(
         &mut self,
         base: &Base,
         index: ClientIndex,
@@ -166,7 +166,7 @@ impl Census {
     }
 
     /// What was counted since the last call.
-    pub(crate) fn take_traffic(&mut self, base: &mut Base) -> v1::Traffic {
+    pub(crate) fn take_traffic(&mut self, base: &Base) -> v1::Traffic {
         let before = std::mem::replace(&mut self.commands_before, base.stats.commands);
         let named = |((name, db, prefixes), seen): (Kind, v1::Meeting)| v1::Meeting {
             command: name.to_uppercase(),

@@ -105,7 +105,7 @@ impl Inquiries {
 
     /// A shard has answered, or its request was given up with an error. Returns the answers that end an inquiry for
     /// [`Goal::ReadOnlyFunctions`].
-    pub(crate) fn inquiry_answered(
+    pub(crate) fn answered(
         &mut self,
         base: &mut Base,
         id: u64,

@@ -14,7 +14,7 @@ pub(crate) struct Locator<'a> {
 }
 
 impl Locator<'_> {
-    pub(super) fn route_slot(&self, slot: Slot) -> Route {
+    pub(crate) fn route_slot(&self, slot: Slot) -> Route {
         match self.map.shard_of(slot) {
             Some(shard) => Route::One { shard, slot },
             None => Route::Unserved,

@@ -107,60 +107,56 @@ impl WorkerCore {
     }
 
     fn dispatch_checked(&mut self, index: ClientIndex, request: RawRequest) {
-        if let Some(reply) = moves::follow_map(&mut self.base, index) {
-            return self.base.clients.park(index, request, Stall::Reply(reply));
+        let base = &mut self.base;
+        if let Some(reply) = moves::follow_map(base, index) {
+            return base.clients.park(index, request, Stall::Reply(reply));
         }
-        let Some(client) = self.base.clients.get_mut(index) else { return };
+        let Some(client) = base.clients.get_mut(index) else { return };
         let resolved = match resolve(&request) {
             Ok(resolved) => resolved,
             Err(_) if client.authenticated && is_sentinel(&request) => {
                 return self.run_local(index, stats::NO_COMMAND, &request, SENTINEL);
             }
             Err(_) if is_sentinel(&request) => {
-                return self.base.reject(index, stats::NO_COMMAND, respond::NOAUTH);
+                return base.reject(index, stats::NO_COMMAND, respond::NOAUTH);
             }
-            Err(_) if is_http(&request) => return cut_off(&mut self.base, index),
-            Err((command, text)) => return self.base.reject(index, command, &text),
+            Err(_) if is_http(&request) => return cut_off(base, index),
+            Err((command, text)) => return base.reject(index, command, &text),
         };
         if self.snapshot_reads.has_group()
-            && !self.snapshot_reads.joins_group(&self.base, index, resolved, &request)
+            && !self.snapshot_reads.joins_group(base, index, resolved, &request)
             && let Some(last) =
-                self.snapshot_reads.close_group(&mut self.base).filter(|last| last.client == index)
-            && self.base.clients.get(index).is_some_and(|client| client.stall != Stall::None)
+                self.snapshot_reads.close_group(base).filter(|last| last.client == index)
+            && base.clients.get(index).is_some_and(|client| client.stall != Stall::None)
         {
-            return self.base.clients.park(index, request, Stall::Reply(last.reply));
+            return base.clients.park(index, request, Stall::Reply(last.reply));
         }
-        let Some(client) = self.base.clients.get_mut(index) else { return };
+        let Some(client) = base.clients.get_mut(index) else { return };
         client.last_command = Some(resolved.spec);
         if !client.authenticated && !resolved.spec.flags.has(flag::NO_AUTH) {
-            return self.base.reject(index, resolved.index, respond::NOAUTH);
+            return base.reject(index, resolved.index, respond::NOAUTH);
         }
         if request.raw.len() > WORDS_BYTES_MAX && takes_words(resolved) {
             let name = resolved.spec.name;
             let text = format!("ERR '{name}' may have {WORDS_BYTES_MAX} bytes of arguments");
-            return self.base.reject(index, resolved.index, &text);
+            return base.reject(index, resolved.index, &text);
         }
         if self.refused.get(resolved.index as usize) == Some(&true) && !client.account.is_internal()
         {
-            return self.base.reject(index, resolved.index, &profile::text(resolved.spec.name));
+            return base.reject(index, resolved.index, &profile::text(resolved.spec.name));
         }
-        if self.base.settings.max_databases != 0
+        if base.settings.max_databases != 0
             && !client.account.is_internal()
-            && profile::names_database_from(
-                self.base.settings.max_databases,
-                resolved.spec,
-                &request,
-            )
+            && profile::names_database_from(base.settings.max_databases, resolved.spec, &request)
         {
-            return self.base.reject(index, resolved.index, respond::DB_OUT_OF_RANGE);
+            return base.reject(index, resolved.index, respond::DB_OUT_OF_RANGE);
         }
-        if users::refuse_unpermitted(&mut self.base, &mut self.refusals, index, resolved, &request)
-        {
+        if users::refuse_unpermitted(base, &mut self.refusals, index, resolved, &request) {
             return;
         }
-        if self.base.clients.pause.is_some()
+        if base.clients.pause.is_some()
             && let Some(stall) = self.readonly_functions.stall_for_pause(
-                &mut self.base,
+                base,
                 &mut self.inquiries,
                 &self.scripts,
                 index,
@@ -168,11 +164,11 @@ impl WorkerCore {
                 &request,
             )
         {
-            return self.base.clients.park(index, request, stall);
+            return base.clients.park(index, request, stall);
         }
-        let Some(client) = self.base.clients.get_mut(index) else { return };
+        let Some(client) = base.clients.get_mut(index) else { return };
         if let Some(text) = confinement_error(client, resolved.spec.name) {
-            return self.base.reject(index, resolved.index, &text);
+            return base.reject(index, resolved.index, &text);
         }
         if !resolved.spec.name.starts_with("client") {
             client.begin_tracked_command();
@@ -180,7 +176,7 @@ impl WorkerCore {
         let leaves = matches!(resolved.spec.name, "quit" | "reset");
         if client.transaction.is_some() && !leaves && !resolved.handler.runs_inside_multi() {
             return transaction::queue_in_transaction(
-                &mut self.base,
+                base,
                 &self.habits,
                 &mut self.scripts,
                 index,
@@ -191,9 +187,9 @@ impl WorkerCore {
         if is_logged(resolved.spec, &request) || matches!(resolved.handler, Handler::Exec) {
             let has_reads = client.has_open_reads();
             let slot = has_reads
-                .then(|| routing::single_key_slot(&self.base, index, &resolved, &request))
+                .then(|| routing::single_key_slot(base, index, &resolved, &request))
                 .flatten();
-            let Some(client) = self.base.clients.get_mut(index) else { return };
+            let Some(client) = base.clients.get_mut(index) else { return };
             let is_heavy = match &client.transaction {
                 Some(transaction) => transaction.heavy,
                 None => {
@@ -204,17 +200,17 @@ impl WorkerCore {
             };
             let mut awaited = client.read_before_write(slot);
             if is_heavy && awaited.is_none() {
-                awaited = client.admit_heavy_write(self.base.now_us);
+                awaited = client.admit_heavy_write(base.now_us);
             }
             if let Some(reply) = awaited {
-                return self.base.clients.park(index, request, Stall::Reply(reply));
+                return base.clients.park(index, request, Stall::Reply(reply));
             }
         }
         if ends_messages(resolved.spec)
-            && let Some(client) = self.base.clients.get(index)
+            && let Some(client) = base.clients.get(index)
             && let Some(reply) = client.last_outstanding()
         {
-            return self.base.clients.park(index, request, Stall::Reply(reply));
+            return base.clients.park(index, request, Stall::Reply(reply));
         }
         if !self.monitors.is_watched() {
             return self.run(index, resolved, request);
@@ -223,7 +219,7 @@ impl WorkerCore {
         self.run(index, resolved, request);
         // What had to wait is shown when it runs.
         if self.base.clients.get(index).is_some_and(|client| client.parked.is_none()) {
-            self.monitors.feed_monitors(&mut self.base, index, resolved.spec, &shown);
+            self.monitors.feed(&mut self.base, index, resolved.spec, &shown);
         }
     }
 
@@ -239,8 +235,9 @@ impl WorkerCore {
     }
 
     fn run_handler(&mut self, index: ClientIndex, resolved: Resolved, request: RawRequest) {
+        let base = &mut self.base;
         if matches!(resolved.handler, Handler::Multi | Handler::Discard | Handler::Unwatch) {
-            self.base.stats.count_local(resolved.index);
+            base.stats.count_local(resolved.index);
         }
         match resolved.handler {
             Handler::Data => self.route_data(index, resolved, request),
@@ -248,13 +245,13 @@ impl WorkerCore {
             Handler::Local(_)
                 if resolved.spec.name == "debug"
                     && debug_object(&request).is_some()
-                    && may_debug(&self.base, index) =>
+                    && may_debug(base, index) =>
             {
                 self.ask_about_key(index, resolved, request);
             }
             Handler::Local(run) => {
                 if resolved.spec.name.contains('|') {
-                    self.base.stats.count_subcommand(resolved.spec.name);
+                    base.stats.count_subcommand(resolved.spec.name);
                 }
                 self.run_local(index, resolved.index, &request, run);
             }
@@ -263,13 +260,13 @@ impl WorkerCore {
             Handler::Script => self.handle_script(index, resolved, request),
             Handler::ScriptCache => self.handle_script_cache(index, resolved, request),
             Handler::Push(command) => self.handle_push_command(index, resolved, command, request),
-            Handler::Multi => transaction::handle_multi(&mut self.base, index),
+            Handler::Multi => transaction::handle_multi(base, index),
             Handler::Exec => self.handle_exec(index, resolved, request),
-            Handler::Discard => transaction::handle_discard(&mut self.base, index),
-            Handler::Watch => watch::handle_watch(&mut self.base, index, resolved, request),
-            Handler::Unwatch => watch::handle_unwatch(&mut self.base, index),
+            Handler::Discard => transaction::handle_discard(base, index),
+            Handler::Watch => watch::handle_watch(base, index, resolved, request),
+            Handler::Unwatch => watch::handle_unwatch(base, index),
             Handler::Unsupported => {
-                self.base.reject(index, resolved.index, &respond::not_supported(resolved.spec));
+                base.reject(index, resolved.index, &respond::not_supported(resolved.spec));
             }
         }
     }

@@ -24,12 +24,7 @@ pub(crate) struct Monitors {
 
 impl Monitors {
     /// MONITOR.
-    pub(super) fn begin_monitor(
-        &mut self,
-        base: &mut Base,
-        pubsub: &mut PubSub,
-        index: ClientIndex,
-    ) {
+    pub(super) fn begin(&mut self, base: &mut Base, pubsub: &mut PubSub, index: ClientIndex) {
         let Some(client) = base.clients.get_mut(index) else { return };
         if !std::mem::replace(&mut client.monitor, true) {
             self.clients.push((index, client.generation));
@@ -39,7 +34,7 @@ impl Monitors {
     }
 
     /// A client left or was reset.
-    pub(crate) fn end_monitor(
+    pub(crate) fn end(
         &mut self,
         base: &mut Base,
         pubsub: &mut PubSub,
@@ -65,8 +60,8 @@ impl Monitors {
     }
 
     /// Tells the watchers of a command that a client has run or is about to.
-    pub(super) fn feed_monitors(
-        &mut self,
+    pub(super) fn feed(
+        &self,
         base: &mut Base,
         index: ClientIndex,
         spec: &CommandSpec,
@@ -87,7 +82,7 @@ impl Monitors {
     }
 
     /// A script has run a command.
-    pub(crate) fn handle_called(&mut self, base: &mut Base, db: u16, command: &[u8]) {
+    pub(crate) fn handle_called(&self, base: &mut Base, db: u16, command: &[u8]) {
         let mut args: SmallVec<&[u8], 8> = SmallVec::new();
         if parse_array(command, &mut args).is_ok() {
             self.show(base, db, format_args!("lua"), args.into_iter());
@@ -95,7 +90,7 @@ impl Monitors {
     }
 
     fn show<'a>(
-        &mut self,
+        &self,
         base: &mut Base,
         db: u16,
         who: std::fmt::Arguments<'_>,
@@ -119,10 +114,10 @@ impl Monitors {
         if self.elsewhere {
             base.actions.push(Action::Monitored { line: line.clone() });
         }
-        self.tell_monitors(base, &line);
+        self.tell(base, &line);
     }
 
-    pub(crate) fn tell_monitors(&self, base: &mut Base, line: &[u8]) {
+    pub(crate) fn tell(&self, base: &mut Base, line: &[u8]) {
         for &(index, generation) in &self.clients {
             if let Some(client) =
                 base.clients.of_generation(index, generation).filter(|client| !client.cut)

@@ -148,27 +148,22 @@ impl WorkerCore {
 
     /// As a transaction over shards; false if it is too late for that.
     fn route_again_across(&mut self, request: &Request) -> bool {
-        let Some(asker) = cross_shard::take_over(&mut self.base, request) else { return false };
+        let base = &mut self.base;
+        let Some(asker) = cross_shard::take_over(base, request) else { return false };
         let (watches, commands) = parts_of(request);
         if request.kind == Kind::Write(RecordOp::Exec) {
-            let Some(mut work) =
-                self.cross_shard.work_of(&self.base, asker.client, commands, false)
+            let Some(mut work) = self.cross_shard.work_of(base, asker.client, commands, false)
             else {
                 return false;
             };
             (work.db, work.flags) = (request.db, request.flags & (flags::RESP3 | flags::NO_TOUCH));
             let watches = watches.into_iter().map(|watch| (request.shard, watch));
-            self.cross_shard.begin_exec(
-                &mut self.base,
-                asker,
-                request.command,
-                work.watching(watches),
-            );
+            self.cross_shard.begin_exec(base, asker, request.command, work.watching(watches));
             self.deliver_ended();
             return true;
         }
         let Some((resolved, raw)) = command_of(&request.body) else { return false };
-        self.cross_shard.begin_command(&mut self.base, asker, resolved, raw, request.body.clone());
+        self.cross_shard.begin_command(base, asker, resolved, raw, request.body.clone());
         true
     }
 

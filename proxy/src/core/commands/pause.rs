@@ -86,11 +86,7 @@ impl ReadOnlyFunctions {
     }
 
     /// After an error all functions count as writing.
-    pub(crate) fn take_readonly_functions(
-        &mut self,
-        base: &mut Base,
-        answers: &[(ShardIndex, Bytes)],
-    ) {
+    pub(crate) fn take_list(&mut self, base: &mut Base, answers: &[(ShardIndex, Bytes)]) {
         let list = answers.first().and_then(|(_, answer)| reply::parse(answer).ok());
         let libraries = list.as_ref().and_then(Value::as_array).unwrap_or_default();
         let names = libraries

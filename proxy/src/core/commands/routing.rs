@@ -29,9 +29,6 @@ pub(crate) enum Route {
     Invalid,
 }
 
-/// With its headers a longer one would break the link that all clients share.
-pub(crate) const BODY_BYTES_MAX: usize = holdfast_proto::frame::FRAME_LEN_MAX - 1024;
-
 impl WorkerCore {
     /// A data command: to the shard of its keys, or Redis's error.
     pub(super) fn route_data(
@@ -40,29 +37,24 @@ impl WorkerCore {
         resolved: Resolved,
         request: RawRequest,
     ) {
-        let db = self.base.db_of(index);
-        match self.base.route(db, resolved.spec, &request) {
+        let base = &mut self.base;
+        let db = base.db_of(index);
+        match base.route(db, resolved.spec, &request) {
             Route::One { shard, slot } => self.forward(index, resolved, request, shard, slot),
-            Route::Keyless => match self.base.upstream.map().serving_shards().first().copied() {
+            Route::Keyless => match base.upstream.map().serving_shards().first().copied() {
                 Some(shard) => {
-                    let slot = self.base.upstream.map().keyless_slot(shard);
+                    let slot = base.upstream.map().keyless_slot(shard);
                     self.forward(index, resolved, request, shard, slot);
                 }
-                None => self.base.reject(index, resolved.index, respond::SLOT_NOT_SERVED),
+                None => base.reject(index, resolved.index, respond::SLOT_NOT_SERVED),
             },
             Route::Many if snapshot_read::reads_snapshot(resolved, &request) => {
-                self.snapshot_reads.route_snapshot(
-                    &mut self.base,
-                    &mut self.census,
-                    index,
-                    resolved,
-                    request,
-                );
+                self.snapshot_reads.route(base, &mut self.census, index, resolved, request);
             }
             Route::Many => {
                 let body = request.raw.clone();
                 self.cross_shard.route_across(
-                    &mut self.base,
+                    base,
                     &mut self.census,
                     index,
                     resolved,
@@ -70,14 +62,14 @@ impl WorkerCore {
                     body,
                 );
             }
-            Route::Unserved => self.base.reject(index, resolved.index, respond::SLOT_NOT_SERVED),
+            Route::Unserved => base.reject(index, resolved.index, respond::SLOT_NOT_SERVED),
             // The shard words the error.
-            Route::Invalid => match self.base.upstream.map().serving_shards().first().copied() {
+            Route::Invalid => match base.upstream.map().serving_shards().first().copied() {
                 Some(shard) => {
-                    let slot = self.base.upstream.map().keyless_slot(shard);
+                    let slot = base.upstream.map().keyless_slot(shard);
                     self.forward(index, resolved, request, shard, slot);
                 }
-                None => self.base.reject(index, resolved.index, respond::SLOT_NOT_SERVED),
+                None => base.reject(index, resolved.index, respond::SLOT_NOT_SERVED),
             },
         }
     }
@@ -89,11 +81,12 @@ impl WorkerCore {
         resolved: Resolved,
         request: RawRequest,
     ) {
-        let db = self.base.db_of(index);
+        let base = &mut self.base;
+        let db = base.db_of(index);
         let key = debug_object(&request).unwrap_or_default();
-        match route_slot(&self.base, self.base.settings.colocation_rules.slot_of(db, key)) {
+        match base.locator().route_slot(base.settings.colocation_rules.slot_of(db, key)) {
             Route::One { shard, slot } => self.forward(index, resolved, request, shard, slot),
-            _ => self.base.reject(index, resolved.index, respond::SLOT_NOT_SERVED),
+            _ => base.reject(index, resolved.index, respond::SLOT_NOT_SERVED),
         }
     }
 
@@ -114,34 +107,31 @@ impl WorkerCore {
         shard: ShardIndex,
         slot: Slot,
     ) {
-        if self.base.upstream.has_no_room(shard) {
-            return self.base.park_for_shard(index, shard, request);
+        let base = &mut self.base;
+        if base.upstream.has_no_room(shard) {
+            return base.park_for_shard(index, shard, request);
         }
-        self.census.sample(&self.base, resolved.spec, &request);
+        self.census.sample(base, resolved.spec, &request);
         let single = is_single_key(resolved.spec);
         if !single {
-            self.census.take_census(&self.base, index, resolved.spec, &request, false);
+            self.census.count(base, index, resolved.spec, &request, false);
         }
         let write = is_logged(resolved.spec, &request);
         let may_block = write && resolved.spec.is_blocking();
-        if may_block && !self.base.upstream.may_wait(shard, request.raw.len()) {
-            return self.base.reject(
-                index,
-                resolved.index,
-                "OOM too many long commands are waiting",
-            );
+        if may_block && !base.upstream.may_wait(shard, request.raw.len()) {
+            return base.reject(index, resolved.index, "OOM too many long commands are waiting");
         }
         let kind = if write { WRITE_COMMAND } else { READ_COMMAND };
-        let track = tracking::tracking_flag(&self.base, index, resolved.spec);
+        let track = tracking::tracking_flag(base, index, resolved.spec);
         let Some((number, handle)) =
-            self.base.submit_for(index, resolved.index, kind, shard, slot, request.raw, track)
+            base.submit_for(index, resolved.index, kind, shard, slot, request.raw, track)
         else {
             return;
         };
-        if !write && let Some(client) = self.base.clients.get_mut(index) {
+        if !write && let Some(client) = base.clients.get_mut(index) {
             client.remember_read(single.then_some(slot), number);
         }
-        if may_block && let Some(client) = self.base.clients.get_mut(index) {
+        if may_block && let Some(client) = base.clients.get_mut(index) {
             client.stall = Stall::Reply(number);
             client.blocked = Some(handle);
         }
@@ -154,39 +144,32 @@ impl WorkerCore {
         spread: Spread,
         request: RawRequest,
     ) {
+        let base = &mut self.base;
         let continues = || spread == Spread::Scan && scan::is_by_slot(&request);
-        if !self.base.upstream.map().has_several_shards() && !continues() {
+        if !base.upstream.map().has_several_shards() && !continues() {
             return self.route_data(index, resolved, request);
         }
         if spread == Spread::Pairs && request.len().is_multiple_of(2) {
             let text = holdfast_proto::command::arity_error(resolved.spec);
-            return self.base.reject(index, resolved.index, &text);
+            return base.reject(index, resolved.index, &text);
         }
-        let db = self.base.db_of(index);
+        let db = base.db_of(index);
         if spread.has_keys()
             && !self.snapshot_reads.has_group()
-            && let Route::One { shard, slot } = self.base.route(db, resolved.spec, &request)
+            && let Route::One { shard, slot } = base.route(db, resolved.spec, &request)
         {
             return self.forward(index, resolved, request, shard, slot);
         }
         if snapshot_read::reads_snapshot(resolved, &request) {
-            return self.snapshot_reads.route_snapshot(
-                &mut self.base,
-                &mut self.census,
-                index,
-                resolved,
-                request,
-            );
+            return self.snapshot_reads.route(base, &mut self.census, index, resolved, request);
         }
-        if scatter::writes_across(&self.base, resolved) {
-            if !spread.has_keys()
-                && !scatter::fits_all_shards(&self.base, index, resolved, &request)
-            {
-                return self.base.reject(index, resolved.index, TOO_LONG_FOR_ALL);
+        if scatter::writes_across(base, resolved) {
+            if !spread.has_keys() && !scatter::fits_all_shards(base, index, resolved, &request) {
+                return base.reject(index, resolved.index, TOO_LONG_FOR_ALL);
             }
             let body = request.raw.clone();
             return self.cross_shard.route_across(
-                &mut self.base,
+                base,
                 &mut self.census,
                 index,
                 resolved,
@@ -194,7 +177,7 @@ impl WorkerCore {
                 body,
             );
         }
-        self.scatters.begin(&mut self.base, index, resolved, spread, request);
+        self.scatters.begin(base, index, resolved, spread, request);
     }
 
     /// EVAL, EVALSHA, FCALL and their read-only forms.
@@ -298,10 +281,6 @@ pub(super) fn single_key_slot(
 ) -> Option<Slot> {
     let single = matches!(resolved.handler, Handler::Data) && is_single_key(resolved.spec);
     single.then(|| base.settings.colocation_rules.slot_of(base.db_of(index), request.arg(1)))
-}
-
-pub(crate) fn route_slot(base: &Base, slot: Slot) -> Route {
-    base.locator().route_slot(slot)
 }
 
 /// `#!lua flags=no-writes` …

@@ -80,30 +80,10 @@ fn weight(body: &[u8]) -> usize {
 }
 
 impl Scripts {
-    fn remember(&mut self, sha: Sha, body: &[u8]) {
-        if weight(body) > BODIES_BYTES_MAX || self.bodies.contains_key(&sha) {
-            return;
-        }
-        self.bodies.insert(sha, Bytes::copy_from_slice(body));
-        self.order.push_back(sha);
-        self.bytes += weight(body);
-        while self.bytes > BODIES_BYTES_MAX {
-            let Some(oldest) = self.order.pop_front() else { return };
-            self.bytes -= self.bodies.remove(&oldest).map_or(0, |body| weight(&body));
-        }
-    }
-
     /// Does the script of this name say that it does not write? Not if it is unknown here.
     pub(crate) fn is_readonly(&self, name: &[u8]) -> bool {
         let body = sha1::from_hex(name).and_then(|sha| self.bodies.get(&sha));
         body.is_some_and(|body| declares_no_writes(body))
-    }
-
-    fn note_place(&mut self, shard: ShardIndex, sha: Sha) {
-        if self.places.len() >= PLACES_MAX {
-            self.places.clear();
-        }
-        self.places.insert((shard, sha));
     }
 
     /// A shard says that it does not have the script of an EVALSHA.
@@ -114,13 +94,6 @@ impl Scripts {
         {
             self.places.remove(&(shard, sha));
         }
-    }
-
-    fn clear(&mut self) {
-        self.bodies.clear();
-        self.order.clear();
-        self.bytes = 0;
-        self.places.clear();
     }
 
     /// Sends the call of a script to its shard, refuses it, or has its client wait. Returns it if it needs several shards.
@@ -153,7 +126,7 @@ impl Scripts {
             base.park_for_shard(index, full, as_sent.unwrap_or(request));
             return None;
         }
-        census.take_census(base, index, resolved.spec, &request, false);
+        census.count(base, index, resolved.spec, &request, false);
         let logged = resolved.spec.is_logged();
         let kind = if logged { WRITE_COMMAND } else { READ_COMMAND };
         let track = if tracking::tracks_now(base, index) { flags::TRACK } else { 0 };
@@ -330,6 +303,33 @@ impl Scripts {
             }
             _ => {}
         }
+    }
+
+    fn remember(&mut self, sha: Sha, body: &[u8]) {
+        if weight(body) > BODIES_BYTES_MAX || self.bodies.contains_key(&sha) {
+            return;
+        }
+        self.bodies.insert(sha, Bytes::copy_from_slice(body));
+        self.order.push_back(sha);
+        self.bytes += weight(body);
+        while self.bytes > BODIES_BYTES_MAX {
+            let Some(oldest) = self.order.pop_front() else { return };
+            self.bytes -= self.bodies.remove(&oldest).map_or(0, |body| weight(&body));
+        }
+    }
+
+    fn note_place(&mut self, shard: ShardIndex, sha: Sha) {
+        if self.places.len() >= PLACES_MAX {
+            self.places.clear();
+        }
+        self.places.insert((shard, sha));
+    }
+
+    fn clear(&mut self) {
+        self.bodies.clear();
+        self.order.clear();
+        self.bytes = 0;
+        self.places.clear();
     }
 }
 

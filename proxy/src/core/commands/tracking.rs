@@ -121,45 +121,6 @@ impl TrackingTable {
         self.prefix_steps = 0;
     }
 
-    fn remember(&mut self, key: Bytes, reader: (ClientIndex, u32)) {
-        let len = key.len();
-        let readers = self.keys.touch(key);
-        if readers.is_empty() {
-            self.bytes += len;
-        }
-        // One of another generation has left.
-        match readers.binary_search_by_key(&reader.0, |known| known.0) {
-            Ok(at) => readers[at] = reader,
-            Err(at) => {
-                readers.insert(at, reader);
-                self.items += 1;
-            }
-        }
-    }
-
-    /// Who has read the key; they are forgotten.
-    fn take(&mut self, key: &Bytes) -> Readers {
-        let readers = self.keys.remove(key).unwrap_or_default();
-        if !readers.is_empty() {
-            self.bytes -= key.len();
-            self.items -= readers.len();
-        }
-        readers
-    }
-
-    /// Makes room when there are too many keys.
-    fn take_surplus(&mut self, memory_max: usize) -> Option<(Bytes, Readers)> {
-        let memory = self.bytes + self.keys.len() * KEY_BYTES + self.items * READER_BYTES;
-        let fits = memory <= memory_max;
-        if fits && self.keys.len() <= KEYS_MAX && self.bytes <= KEYS_BYTES_MAX {
-            return None;
-        }
-        let (key, readers) = self.keys.pop_old()?;
-        self.bytes -= key.len();
-        self.items -= readers.len();
-        Some((key, readers))
-    }
-
     /// The answer to a tracked read or script has been given to its client.
     pub(crate) fn track_answer(
         &mut self,
@@ -230,13 +191,13 @@ impl TrackingTable {
             return tracing::error!("a node sent a malformed invalidation");
         };
         if keys.is_empty() {
-            return self.flush_tracking(base);
+            return self.flush(base);
         }
         // By prefix and not by client: those may be thousands, and what they hold counts only once it is their output.
         let mut broadcasts: BTreeMap<Bytes, Vec<Bytes>> = BTreeMap::new();
         for key in keys {
             if self.prefix_steps > PREFIX_STEPS_MAX {
-                return self.flush_tracking(base);
+                return self.flush(base);
             }
             for (prefix, _) in prefixes_of(&self.prefixes, &key, &mut self.prefix_steps) {
                 broadcasts.entry(prefix.clone()).or_default().push(key.clone());
@@ -261,7 +222,7 @@ impl TrackingTable {
     }
 
     /// Some invalidations may have been missed: every tracking client forgets everything.
-    pub(crate) fn flush_tracking(&mut self, base: &mut Base) {
+    pub(crate) fn flush(&mut self, base: &mut Base) {
         self.keys = Aging::default();
         (self.items, self.bytes) = (0, 0);
         for index in self.clients.clone() {
@@ -270,7 +231,7 @@ impl TrackingTable {
     }
 
     /// RESET, CLIENT TRACKING OFF, or the client is gone.
-    pub(super) fn stop_tracking(
+    pub(super) fn stop(
         &mut self,
         pubsub: &mut PubSub,
         index: ClientIndex,
@@ -284,14 +245,14 @@ impl TrackingTable {
     }
 
     /// The client is gone. What one has read that only switches tracking off stays, as in Redis: it may switch it on again.
-    pub(crate) fn end_tracking(
+    pub(crate) fn end(
         &mut self,
         pubsub: &mut PubSub,
         index: ClientIndex,
         tracking: Option<Box<Tracking>>,
     ) {
         let was_last = tracking.is_some() && self.clients.len() == 1;
-        self.stop_tracking(pubsub, index, tracking);
+        self.stop(pubsub, index, tracking);
         if was_last {
             (self.keys, self.items, self.bytes) = Default::default();
         }
@@ -326,7 +287,7 @@ impl TrackingTable {
         match request.arg(2).to_ascii_lowercase().as_slice() {
             b"off" => {
                 let old = base.clients.get_mut(index).and_then(|client| client.tracking.take());
-                self.stop_tracking(pubsub, index, old);
+                self.stop(pubsub, index, old);
                 Ok(())
             }
             b"on" => self.start_tracking(base, pubsub, index, options),
@@ -397,6 +358,45 @@ impl TrackingTable {
         // Ahead of the client's next read on every link.
         pubsub.register_changes(base);
         Ok(())
+    }
+
+    fn remember(&mut self, key: Bytes, reader: (ClientIndex, u32)) {
+        let len = key.len();
+        let readers = self.keys.touch(key);
+        if readers.is_empty() {
+            self.bytes += len;
+        }
+        // One of another generation has left.
+        match readers.binary_search_by_key(&reader.0, |known| known.0) {
+            Ok(at) => readers[at] = reader,
+            Err(at) => {
+                readers.insert(at, reader);
+                self.items += 1;
+            }
+        }
+    }
+
+    /// Who has read the key; they are forgotten.
+    fn take(&mut self, key: &Bytes) -> Readers {
+        let readers = self.keys.remove(key).unwrap_or_default();
+        if !readers.is_empty() {
+            self.bytes -= key.len();
+            self.items -= readers.len();
+        }
+        readers
+    }
+
+    /// Makes room when there are too many keys.
+    fn take_surplus(&mut self, memory_max: usize) -> Option<(Bytes, Readers)> {
+        let memory = self.bytes + self.keys.len() * KEY_BYTES + self.items * READER_BYTES;
+        let fits = memory <= memory_max;
+        if fits && self.keys.len() <= KEYS_MAX && self.bytes <= KEYS_BYTES_MAX {
+            return None;
+        }
+        let (key, readers) = self.keys.pop_old()?;
+        self.bytes -= key.len();
+        self.items -= readers.len();
+        Some((key, readers))
     }
 }
 

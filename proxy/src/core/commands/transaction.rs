@@ -176,42 +176,43 @@ impl WorkerCore {
         if self.ask_before_exec(index) {
             return self.base.clients.park(index, request, Stall::Script);
         }
-        recheck_transaction(&mut self.base, &mut self.refusals, index);
-        let place = place_of_exec(&self.base, index);
-        if let Some(shard) = full_shard_of_exec(&self.base, index, place) {
+        let base = &mut self.base;
+        recheck_transaction(base, &mut self.refusals, index);
+        let place = place_of_exec(base, index);
+        if let Some(shard) = full_shard_of_exec(base, index, place) {
             // Like any EXEC that is answered, it ends the transaction.
-            if self.base.is_overdue(index, shard)
-                && let Some(client) = self.base.clients.get_mut(index)
+            if base.is_overdue(index, shard)
+                && let Some(client) = base.clients.get_mut(index)
             {
                 let db = client.db;
                 client.forget_watches();
                 if client.transaction.take().is_some_and(|it| it.changes_connection(db)) {
-                    self.base.park_for_shard(index, shard, request);
-                    return failed_exec::close_after_failed_exec(&mut self.base, index);
+                    base.park_for_shard(index, shard, request);
+                    return failed_exec::close_after_failed_exec(base, index);
                 }
             }
-            return self.base.park_for_shard(index, shard, request);
+            return base.park_for_shard(index, shard, request);
         }
-        let Some(client) = self.base.clients.get_mut(index) else { return };
+        let Some(client) = base.clients.get_mut(index) else { return };
         let Some(transaction) = client.transaction.take() else {
-            return self.base.reply_error(index, respond::EXEC_WITHOUT_MULTI);
+            return base.reply_error(index, respond::EXEC_WITHOUT_MULTI);
         };
         let watches = client.watches.take();
         let unguarded = client.take_unguarded();
         let (resp3, db) = (client.resp3, client.db);
         if transaction.aborted {
-            return self.base.reply_error(index, respond::EXECABORT);
+            return base.reply_error(index, respond::EXECABORT);
         }
         match unguarded {
-            Some(Some(error)) => return self.base.reply_error(index, error),
-            Some(None) => return self.base.reply_with(index, |out| encode::null_array(out, resp3)),
+            Some(Some(error)) => return base.reply_error(index, error),
+            Some(None) => return base.reply_with(index, |out| encode::null_array(out, resp3)),
             None => {}
         }
         if self.monitors.is_watched() {
             for request in transaction.requests() {
                 let sub = (request.len() > 1).then(|| request.arg(1));
                 if let Ok(spec) = command::resolve(request.arg(0), sub) {
-                    self.monitors.feed_monitors(&mut self.base, index, spec, request);
+                    self.monitors.feed(base, index, spec, request);
                 }
             }
         }
@@ -223,24 +224,20 @@ impl WorkerCore {
             transaction.records().filter_map(|it| Some((command::lookup(it.arg(0))?, it)));
         let scripts = scripts.filter(|(spec, _)| super::is_script(spec));
         let habit =
-            scripts.map(|(spec, it)| self.habits.habit_of(&self.base, spec.name, it.arg(1))).max();
+            scripts.map(|(spec, it)| self.habits.habit_of(base, spec.name, it.arg(1))).max();
         let place = place.filter(|_| habit != Some(Habit::Across));
-        if self.base.upstream.map().serving_shards().is_empty() {
-            return self.base.reply_error(index, respond::SLOT_NOT_SERVED);
-        } else if place.is_none() && !self.base.topology.has_transactions() {
-            return self
-                .base
+        if base.upstream.map().serving_shards().is_empty() {
+            return base.reply_error(index, respond::SLOT_NOT_SERVED);
+        } else if place.is_none() && !base.topology.has_transactions() {
+            return base
                 .reply_error(index, &format!("EXECABORT {}", &respond::NO_TRANSACTIONS[4..]));
         }
-        let Some(client) = self.base.clients.get(index) else { return };
-        let mut keys = transaction.footprint(
-            &self.base.settings.colocation_rules,
-            client.db,
-            watches.as_deref(),
-        );
+        let Some(client) = base.clients.get(index) else { return };
+        let mut keys =
+            transaction.footprint(&base.settings.colocation_rules, client.db, watches.as_deref());
         keys.is_loose = client.name() == holdfast_proto::migration::LOADER_NAME.as_bytes();
         self.census.note(resolved.spec.name, client.db, keys, place.is_none());
-        let rules = script::rules_of_scripts(&self.base);
+        let rules = script::rules_of_scripts(base);
         let commands = transaction.records().map(|request| match is_script(request) {
             true => client.account.script_body(request, rules.as_deref()),
             false => request.raw.clone(),
@@ -249,50 +246,46 @@ impl WorkerCore {
         let watches = watches.iter().flat_map(|watches| &watches.versions);
         let watches = watches.map(|(&(shard, index), &version)| (shard, Watch { index, version }));
         let kind = Kind::Write(RecordOp::Exec);
-        let track = if tracking::tracks_now(&self.base, index) {
-            holdfast_proto::frame::flags::TRACK
-        } else {
-            0
-        };
-        let flags = script::script_flags(&self.base, false) | track;
+        let track =
+            if tracking::tracks_now(base, index) { holdfast_proto::frame::flags::TRACK } else { 0 };
+        let flags = script::script_flags(base, false) | track;
         // Queued HELLOs run behind the shard's part: who speaks RESP2 in the end gets no type of RESP3.
         let ends_in_resp2 = transaction.requests().any(|request| {
             request.len() > 1
                 && request.arg(0).eq_ignore_ascii_case(b"hello")
                 && request.arg(1) == b"2"
         });
-        if ends_in_resp2 && let Some(client) = self.base.clients.get_mut(index) {
+        if ends_in_resp2 && let Some(client) = base.clients.get_mut(index) {
             client.resp3 = false;
         }
         let (sent, across) = match place {
             Some((shard, slot)) => {
                 let body = encode_exec(watches.map(|(_, watch)| watch), &commands);
-                let sent =
-                    self.base.submit_for(index, resolved.index, kind, shard, slot, body, flags);
+                let sent = base.submit_for(index, resolved.index, kind, shard, slot, body, flags);
                 (sent.map(|(reply, _)| reply), None)
             }
             None => {
                 let across = self
                     .cross_shard
-                    .work_of(&self.base, index, commands, false)
-                    .zip(self.base.reserve_reply(index));
+                    .work_of(base, index, commands, false)
+                    .zip(base.reserve_reply(index));
                 let across = across.map(|(work, asker)| (work.watching(watches), asker));
                 (across.as_ref().map(|(_, asker)| asker.reply), across)
             }
         };
-        if let Some(client) = self.base.clients.get_mut(index) {
+        if let Some(client) = base.clients.get_mut(index) {
             client.resp3 = resp3;
             client.script_reply = sent.or(client.script_reply);
         }
         let Some(reply) = sent else {
             if transaction.changes_connection(db) {
-                failed_exec::close_after_failed_exec(&mut self.base, index);
+                failed_exec::close_after_failed_exec(base, index);
             }
             return;
         };
         let acknowledged_bytes = "+OK\r\n".len() + "+QUEUED\r\n".len() * transaction.len();
         let rest = ExecRest::of(reply, *transaction);
-        if let Some(client) = self.base.clients.get_mut(index) {
+        if let Some(client) = base.clients.get_mut(index) {
             client.hold_output_for(reply, acknowledged_bytes);
             if !rest.is_whole_answer() || habit == Some(Habit::Alone) {
                 client.stall = Stall::Reply(reply);
@@ -302,7 +295,7 @@ impl WorkerCore {
             }
         }
         if let Some((work, asker)) = across {
-            self.cross_shard.begin_exec(&mut self.base, asker, resolved.index, work);
+            self.cross_shard.begin_exec(base, asker, resolved.index, work);
             self.deliver_ended();
         }
     }
@@ -344,7 +337,8 @@ impl WorkerCore {
         payload: &[u8],
         record: &Bytes,
     ) {
-        let Some(client) = self.base.clients.get_mut(index) else { return };
+        let base = &mut self.base;
+        let Some(client) = base.clients.get_mut(index) else { return };
         let rest = client.exec_rest.take_if(|rest| rest.reply == reply);
         if let Some(db) = rest.as_ref().and_then(|rest| rest.db).filter(|_| was_executed(payload)) {
             client.db = db;
@@ -354,10 +348,10 @@ impl WorkerCore {
             && rest.as_ref().is_some_and(|rest| rest.changes_connection(client.db));
         let Some((mut rest, elements)) = rest.zip(elements_of(payload)) else {
             if is_state_in_doubt {
-                failed_exec::close_after_failed_exec(&mut self.base, index);
+                failed_exec::close_after_failed_exec(base, index);
             }
-            self.base.clients.answer(index, reply, payload);
-            return tracking::invalidate_exec_reads(&mut self.base, index, reply, record);
+            base.clients.answer(index, reply, payload);
+            return tracking::invalidate_exec_reads(base, index, reply, record);
         };
         (rest.elements, rest.record) = (Bytes::copy_from_slice(elements), record.clone());
         self.begin_rest_of_exec(index, rest);

@@ -103,7 +103,7 @@ impl Turns {
     }
 
     /// Once a second, so that none waits beyond its deadline, or for one that has not taken its turn.
-    pub(crate) fn review_turns(&mut self, base: &mut Base) {
+    pub(crate) fn review(&mut self, base: &mut Base) {
         for waiter in std::mem::take(&mut self.waiting) {
             let Waiter { client: (index, generation), since_us, .. } = waiter;
             let Some(client) = base.clients.of_generation(index, generation) else { continue };

@@ -369,42 +369,6 @@ impl RefusalLog {
         (self.entries, self.bytes) = (VecDeque::new(), 0);
     }
 
-    fn add(&mut self, refusal: Refusal, max: usize) {
-        let same = |known: &Refusal| {
-            known.reason == refusal.reason
-                && known.context == refusal.context
-                && known.object == refusal.object
-                && known.user == refusal.user
-                && refusal.created_us.saturating_sub(known.updated_us) < LOG_GROUPING_US
-        };
-        let refusal = match self
-            .entries
-            .iter()
-            .take(LOG_GROUPING_ENTRIES)
-            .position(same)
-            .and_then(|at| self.entries.remove(at))
-            .inspect(|known| self.bytes -= known.bytes())
-        {
-            Some(known) => Refusal {
-                count: known.count + 1,
-                updated_us: refusal.created_us,
-                client: refusal.client,
-                ..known
-            },
-            None => {
-                self.next_id += 1;
-                Refusal { id: self.next_id - 1, ..refusal }
-            }
-        };
-        self.bytes += refusal.bytes();
-        self.entries.push_front(refusal);
-        while (self.entries.len() > max || self.bytes > LOG_BYTES_MAX)
-            && let Some(oldest) = self.entries.pop_back()
-        {
-            self.bytes -= oldest.bytes();
-        }
-    }
-
     /// Logs and counts what the user may not do.
     fn note_denial(
         &mut self,
@@ -492,6 +456,42 @@ impl RefusalLog {
             updated_us: base.unix_us,
         };
         self.add(refusal, base.settings.acllog_max_len);
+    }
+
+    fn add(&mut self, refusal: Refusal, max: usize) {
+        let same = |known: &Refusal| {
+            known.reason == refusal.reason
+                && known.context == refusal.context
+                && known.object == refusal.object
+                && known.user == refusal.user
+                && refusal.created_us.saturating_sub(known.updated_us) < LOG_GROUPING_US
+        };
+        let refusal = match self
+            .entries
+            .iter()
+            .take(LOG_GROUPING_ENTRIES)
+            .position(same)
+            .and_then(|at| self.entries.remove(at))
+            .inspect(|known| self.bytes -= known.bytes())
+        {
+            Some(known) => Refusal {
+                count: known.count + 1,
+                updated_us: refusal.created_us,
+                client: refusal.client,
+                ..known
+            },
+            None => {
+                self.next_id += 1;
+                Refusal { id: self.next_id - 1, ..refusal }
+            }
+        };
+        self.bytes += refusal.bytes();
+        self.entries.push_front(refusal);
+        while (self.entries.len() > max || self.bytes > LOG_BYTES_MAX)
+            && let Some(oldest) = self.entries.pop_back()
+        {
+            self.bytes -= oldest.bytes();
+        }
     }
 }
 

@@ -38,7 +38,7 @@ impl WorkerCore {
         }
     }
 
-    pub(crate) fn take_events(&mut self) {
+    pub(in crate::core) fn take_events(&mut self) {
         for event in self.base.upstream.take_events() {
             match event {
                 Event::GivenUp(request, error) => {
@@ -58,28 +58,32 @@ impl WorkerCore {
                     self.pubsub.register_everything(&mut self.base, link);
                     self.base.upstream.open(link);
                 }
-                Event::PrimaryDoubtful => self.tracking.flush_tracking(&mut self.base),
+                Event::PrimaryDoubtful => self.tracking.flush(&mut self.base),
                 Event::Room(clients) => self.base.clients.unstall(clients),
             }
         }
     }
 
     /// A request's final answer reaches whoever waits for it.
-    pub(crate) fn deliver(&mut self, request: &Request, status: AnswerStatus, payload: &[u8]) {
+    pub(in crate::core) fn deliver(
+        &mut self,
+        request: &Request,
+        status: AnswerStatus,
+        payload: &[u8],
+    ) {
+        let base = &mut self.base;
         match request.owner {
             Owner::Nobody => {}
             Owner::Client(asker) => self.deliver_to_client(asker, request, status, payload),
             Owner::Scatter { index, part, .. } => {
                 let payload = Bytes::copy_from_slice(payload);
-                if let Some(gathered) =
-                    self.scatters.deliver_part(&mut self.base, index, part, payload)
-                {
+                if let Some(gathered) = self.scatters.deliver_part(base, index, part, payload) {
                     self.finish_gather(gathered);
                 }
             }
             Owner::Snapshot { index, part, .. } => {
-                self.snapshot_reads.snapshot_answered(
-                    &mut self.base,
+                self.snapshot_reads.answered(
+                    base,
                     &mut self.cross_shard,
                     index as usize,
                     part as usize,
@@ -88,29 +92,23 @@ impl WorkerCore {
                 self.deliver_ended();
             }
             Owner::Transaction { number, part, .. } => {
-                self.cross_shard.round_answered(&mut self.base, number, part as usize, payload);
+                self.cross_shard.round_answered(base, number, part as usize, payload);
                 self.deliver_ended();
             }
             Owner::Recovery { number, slot } => {
-                self.cross_shard.recoveries.recovery_answered(&mut self.base, number, slot, payload)
+                self.cross_shard.recoveries.answered(base, number, slot, payload)
             }
-            Owner::Wait { round, part, asker } => self.cross_shard.wait_answered(
-                &mut self.base,
-                asker.client,
-                round,
-                part as usize,
-                payload,
-            ),
+            Owner::Wait { round, part, asker } => {
+                self.cross_shard.wait_answered(base, asker.client, round, part as usize, payload)
+            }
             Owner::Inquiry { id } => {
-                if let Some(functions) =
-                    self.inquiries.inquiry_answered(&mut self.base, id, request.shard, payload)
-                {
-                    self.readonly_functions.take_readonly_functions(&mut self.base, &functions);
+                if let Some(functions) = self.inquiries.answered(base, id, request.shard, payload) {
+                    self.readonly_functions.take_list(base, &functions);
                 }
             }
-            Owner::Lookup { index } => self.scripts.lookup_answered(&mut self.base, index, payload),
+            Owner::Lookup { index } => self.scripts.lookup_answered(base, index, payload),
             Owner::Queued { client, generation, position } => {
-                transaction::queued_answered(&mut self.base, client, generation, position, payload);
+                transaction::queued_answered(base, client, generation, position, payload);
             }
         }
     }
@@ -122,21 +120,22 @@ impl WorkerCore {
         status: AnswerStatus,
         payload: &[u8],
     ) {
+        let base = &mut self.base;
         let Asker { client: index, generation, reply } = asker;
-        if self.base.clients.of_generation(index, generation).is_none() {
+        if base.clients.of_generation(index, generation).is_none() {
             return;
         }
         match (request.kind, status) {
             (Kind::Read(ReadOp::WatchVersions), AnswerStatus::WatchVersions) => {
-                watch::take_watches(&mut self.base, index, request, payload);
-                self.base.clients.answer(index, reply, encode::OK);
+                watch::take_watches(base, index, request, payload);
+                base.clients.answer(index, reply, encode::OK);
             }
             (Kind::Read(ReadOp::WatchVersions), _) => {
-                watch::lose_watches(&mut self.base, index, Unguarded::Lost);
-                self.base.clients.answer(index, reply, payload);
+                watch::lose_watches(base, index, Unguarded::Lost);
+                base.clients.answer(index, reply, payload);
             }
             (Kind::Write(RecordOp::Exec), _) => {
-                let untracked = if tracking::is_tracked_by_primary(&self.base, request) {
+                let untracked = if tracking::is_tracked_by_primary(base, request) {
                     &Bytes::new()
                 } else {
                     &request.body
@@ -147,26 +146,26 @@ impl WorkerCore {
                 if payload.starts_with(b"-NOSCRIPT") {
                     self.scripts.forget(request.shard, &request.body);
                 }
-                self.base.clients.answer(index, reply, payload);
+                base.clients.answer(index, reply, payload);
                 if request.flags & flags::TRACK != 0 {
-                    self.tracking.track_answer(&mut self.base, asker, request, payload);
-                } else if tracking::is_overtaken(&self.base, asker)
+                    self.tracking.track_answer(base, asker, request, payload);
+                } else if tracking::is_overtaken(base, asker)
                     && (request.attempts > 1
-                        || !self.base.upstream.is_answered_by_primary(request.shard))
+                        || !base.upstream.is_answered_by_primary(request.shard))
                 {
                     // It may be a reply that was kept, or one of a former primary.
-                    tracking::invalidate_if_read(&mut self.base, asker, &request.body);
+                    tracking::invalidate_if_read(base, asker, &request.body);
                 }
             }
         }
     }
 
     /// Passes on the replies of transactions over shards that have ended.
-    pub(crate) fn deliver_ended(&mut self) {
+    pub(in crate::core) fn deliver_ended(&mut self) {
         while let Some(ended) = self.cross_shard.poll_ended() {
             match ended {
                 Ended::Read { read, reply } => {
-                    self.snapshot_reads.finish_snapshot(&mut self.base, read, &reply)
+                    self.snapshot_reads.finish(&mut self.base, read, &reply)
                 }
                 Ended::Exec { asker, commands, reply } => {
                     self.finish_exec(asker.client, asker.reply, &reply, &Bytes::new());

@@ -12,33 +12,33 @@ use std::net::SocketAddr;
 const BYTES_PER_FREE_RECORD: usize = 256;
 
 impl WorkerCore {
-    /// A client connected. `None`: there are too many; write [`respond::TOO_MANY_CLIENTS`].
+    /// A client connected. `None`: there are too many; write [`respond::TOO_MANY_CLIENTS`](crate::core::respond::TOO_MANY_CLIENTS).
     pub fn client_connected(
         &mut self,
         addr: SocketAddr,
         local_addr: SocketAddr,
         now: Now,
     ) -> Option<ClientKey> {
-        self.base.set_now(now);
+        let base = &mut self.base;
+        base.set_now(now);
         if !self.users.is_open() {
-            self.base.clients.admit_stranger();
+            base.clients.admit_stranger();
         }
-        let workers = self.base.config.worker_count.max(1) as usize;
-        if self.base.clients.known() >= self.base.clients_max().div_ceil(workers) {
-            self.base.stats.connections_rejected += 1;
+        let workers = base.config.worker_count.max(1) as usize;
+        if base.clients.known() >= base.clients_max().div_ceil(workers) {
+            base.stats.connections_rejected += 1;
             return None;
         }
-        self.base.stats.connections_received += 1;
-        let id = self.base.clients.fresh_id(&self.base.config);
-        let now_us = self.base.now_us;
+        base.stats.connections_received += 1;
+        let id = base.clients.fresh_id(&base.config);
+        let now_us = base.now_us;
         let open = self.users.is_open();
         let account = self.users.default_user().clone();
-        let index = self
-            .base
+        let index = base
             .clients
             .insert(|generation| Client::new(id, generation, addr, local_addr, account, now_us));
-        self.base.clients.set_authenticated(index, open);
-        let generation = self.base.clients.get(index).map_or(0, |client| client.generation);
+        base.clients.set_authenticated(index, open);
+        let generation = base.clients.get(index).map_or(0, |client| client.generation);
         Some(ClientKey { index, generation })
     }
 
@@ -108,7 +108,7 @@ impl WorkerCore {
         }
     }
 
-    pub(crate) fn process_requests(&mut self, index: ClientIndex, input: &mut BytesMut) {
+    pub(in crate::core) fn process_requests(&mut self, index: ClientIndex, input: &mut BytesMut) {
         const SHARING_BYTES_MAX: usize = 64 * 1024;
         loop {
             match self.base.clients.next_request(index, input) {
@@ -131,19 +131,19 @@ impl WorkerCore {
     /// Runs a new request now, or when its turn has come.
     #[inline]
     fn dispatch_in_turn(&mut self, index: ClientIndex, request: RawRequest) {
+        let base = &mut self.base;
         let limited = self.rates.is_limited();
-        let is_short = self.base.allowance.is_short();
-        if limited && self.rates.throttle(&self.base, index)
-            || is_short
-                && self.base.allowance.queue_for_local_work(&mut self.base.clients, index, &request)
+        let is_short = base.allowance.is_short();
+        if limited && self.rates.throttle(base, index)
+            || is_short && base.allowance.queue_for_local_work(&mut base.clients, index, &request)
         {
-            return self.base.clients.park(index, request, Stall::Throttled);
+            return base.clients.park(index, request, Stall::Throttled);
         }
         self.dispatch(index, request);
     }
 
     /// Goes on with a client whose reason to stall may be over.
-    pub(crate) fn resume_client(&mut self, index: ClientIndex, generation: u32) {
+    pub(in crate::core) fn resume_client(&mut self, index: ClientIndex, generation: u32) {
         let Some(client) = self.base.clients.of_generation(index, generation) else { return };
         if client.stall != Stall::None {
             return;
@@ -194,13 +194,14 @@ impl WorkerCore {
     /// So much of the client's output has been written: gives memory back and lets it go on. Whether
     /// there is something new to be written and done.
     pub fn client_written(&mut self, key: ClientKey, bytes: usize) -> bool {
-        self.base.stats.net_output_bytes += bytes as u64;
-        let Some(client) = self.base.clients.of_generation(key.index, key.generation) else {
+        let base = &mut self.base;
+        base.stats.net_output_bytes += bytes as u64;
+        let Some(client) = base.clients.of_generation(key.index, key.generation) else {
             return false;
         };
-        client.active_us = self.base.now_us;
+        client.active_us = base.now_us;
         client.shrink_after(bytes);
-        let goes_on = self.base.clients.has_read(key.index);
+        let goes_on = base.clients.has_read(key.index);
         if goes_on {
             self.settle();
         }
@@ -225,21 +226,21 @@ impl WorkerCore {
     }
 
     /// A client is closed once its output is written, which it may put off for ever: it hears and takes nothing more.
-    pub(crate) fn dismiss(&mut self, index: ClientIndex) {
+    pub(in crate::core) fn dismiss(&mut self, index: ClientIndex) {
         let Some(client) = self.base.clients.get_mut(index) else { return };
         (client.closing, client.parked) = (true, None);
         let (subscriptions, tracking) = (client.subscriptions.take(), client.tracking.take());
         let (generation, blocked) = (client.generation, client.blocked.take());
-        self.monitors.end_monitor(&mut self.base, &mut self.pubsub, index, generation);
+        self.monitors.end(&mut self.base, &mut self.pubsub, index, generation);
         self.pubsub.forget_subscriptions(index, subscriptions);
-        self.tracking.end_tracking(&mut self.pubsub, index, tracking);
+        self.tracking.end(&mut self.pubsub, index, tracking);
         self.cross_shard.waits.abandon_blocked(&mut self.base, index, blocked);
     }
 
     /// The tasks of clients that were cut off run only after a link's turn. It may bring a hundred thousand more messages,
     /// invalidations or lines for monitors, for each of which they would be looked up.
     #[inline]
-    pub(crate) fn dismiss_cut(&mut self) {
+    pub(in crate::core) fn dismiss_cut(&mut self) {
         while let Some((index, generation)) = self.base.clients.just_cut.pop() {
             if self.base.clients.of_generation(index, generation).is_some() {
                 self.dismiss(index);

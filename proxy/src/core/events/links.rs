@@ -94,26 +94,23 @@ impl WorkerCore {
     }
 
     fn take_frame(&mut self, link: LinkIndex, frame: Response) {
-        self.base.upstream.heard(link);
+        let base = &mut self.base;
+        base.upstream.heard(link);
         match frame {
             Response::Answer { tag, status, payload } => {
                 self.take_answer(link, &AnswerRef { tag, status, payload: &payload });
             }
-            Response::Registered { number } => {
-                self.pubsub.handle_registered(&mut self.base, link, number)
-            }
+            Response::Registered { number } => self.pubsub.handle_registered(base, link, number),
             Response::Message { message } => self.handle_message(link, &message),
-            Response::Invalidate { keys } => self.tracking.handle_invalidate(&mut self.base, keys),
-            Response::Tracked { keys } => self.tracking.handle_tracked(&mut self.base, keys),
+            Response::Invalidate { keys } => self.tracking.handle_invalidate(base, keys),
+            Response::Tracked { keys } => self.tracking.handle_tracked(base, keys),
             Response::Denied { tag, object, name } => {
-                self.refusals.handle_denied(&mut self.base, tag, object, &name)
+                self.refusals.handle_denied(base, tag, object, &name)
             }
-            Response::Called { db, command } => {
-                self.monitors.handle_called(&mut self.base, db, &command)
-            }
-            Response::NestedCalls { counts } => self.base.stats.count_nested(&counts),
-            Response::Slow { tag, entry } => self.slow.handle_slow(&mut self.base, tag, entry),
-            about_link => self.base.upstream.handle_frame(link, &about_link),
+            Response::Called { db, command } => self.monitors.handle_called(base, db, &command),
+            Response::NestedCalls { counts } => base.stats.count_nested(&counts),
+            Response::Slow { tag, entry } => self.slow.handle_slow(base, tag, entry),
+            about_link => base.upstream.handle_frame(link, &about_link),
         }
         self.take_events();
         self.finish_proposals();

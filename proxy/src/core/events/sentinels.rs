@@ -70,13 +70,13 @@ impl WorkerCore {
         self.users.forget_unused();
     }
 
-    /// The new worker id that [`Action::RenewSession`] asked for.
+    /// The new worker id that [`Action::RenewSession`](crate::core::Action::RenewSession) asked for.
     pub fn new_session(&mut self, worker: WorkerId, now: Now) {
         self.base.set_now(now);
         self.base.upstream.new_session(worker.with_nonce(self.base.rng.draw()));
     }
 
-    /// The sentinels' answer to [`Action::Propose`]: a version of the metadata that has the change.
+    /// The sentinels' answer to [`Action::Propose`](crate::core::Action::Propose): a version of the metadata that has the change.
     pub fn proposed(&mut self, ask: usize, result: Result<u64, ChangeError>, now: Now) {
         self.base.set_now(now);
         match result {

@@ -47,12 +47,13 @@ impl WorkerCore {
 
     /// Once a second: closes idle clients and measures the rate of commands.
     fn look_through_clients(&mut self) {
-        if !self.metrics.measure_rates(&mut self.base.stats, self.base.now_us) {
+        let base = &mut self.base;
+        if !self.metrics.measure_rates(&mut base.stats, base.now_us) {
             return;
         }
-        self.scatters.turns.review_turns(&mut self.base);
-        self.base.clients.measure_paces();
-        self.base.clients.close_idle(self.base.now_us, self.base.idle_timeout_s() * 1_000_000);
+        self.scatters.turns.review(base);
+        base.clients.measure_paces();
+        base.clients.close_idle(base.now_us, base.idle_timeout_s() * 1_000_000);
     }
 
     /// Pauses, deadlines, and what homes may forget.
@@ -85,26 +86,27 @@ impl WorkerCore {
 
     /// The commands over several slots that were counted since the last call.
     pub fn take_traffic(&mut self) -> v1::Traffic {
-        self.census.take_traffic(&mut self.base)
+        self.census.take_traffic(&self.base)
     }
 
     /// Numbers since the start, and the present gauges.
     pub fn stats(&mut self) -> &Stats {
-        let (unanswered, held) = self.base.upstream.unanswered();
-        self.base.stats.requests_unanswered = unanswered;
-        self.base.stats.requests_held = held;
-        self.base.stats.requests_resent = self.base.upstream.counters.resent;
-        self.base.stats.requests_failed = self.base.upstream.counters.failed;
-        self.base.stats.clients = self.base.clients.len();
-        self.base.stats.clients_max = self.base.clients_max();
-        self.base.stats.clients_cut = self.base.clients.budget.cut;
-        self.base.stats.slow_clients_cut = self.base.clients.output_limits.cut;
-        self.tracking.count(&mut self.base.stats);
-        let stats = &mut self.base.stats;
+        let base = &mut self.base;
+        let (unanswered, held) = base.upstream.unanswered();
+        base.stats.requests_unanswered = unanswered;
+        base.stats.requests_held = held;
+        base.stats.requests_resent = base.upstream.counters.resent;
+        base.stats.requests_failed = base.upstream.counters.failed;
+        base.stats.clients = base.clients.len();
+        base.stats.clients_max = base.clients_max();
+        base.stats.clients_cut = base.clients.budget.cut;
+        base.stats.slow_clients_cut = base.clients.output_limits.cut;
+        self.tracking.count(&mut base.stats);
+        let stats = &mut base.stats;
         (stats.clients_blocked, stats.clients_subscribed) = (self.inquiries.blocked_clients(), 0);
         (stats.clients_bytes, stats.input_bytes_max, stats.output_bytes_max) = (0, 0, 0);
         (stats.clients_watching, stats.watched_keys) = (0, 0);
-        for (_, client) in self.base.clients.iter() {
+        for (_, client) in base.clients.iter() {
             stats.clients_blocked += usize::from(client.is_blocked());
             stats.clients_subscribed += usize::from(client.is_subscriber());
             stats.clients_watching += usize::from(client.watched_keys() > 0);
@@ -113,11 +115,11 @@ impl WorkerCore {
             stats.input_bytes_max = stats.input_bytes_max.max(client.input.len());
             stats.output_bytes_max = stats.output_bytes_max.max(client.output.len());
         }
-        &self.base.stats
+        &base.stats
     }
 
     /// Those of all workers; the others' as they were last heard.
-    pub(crate) fn stats_of_proxy(&mut self, with_latencies: bool) -> Stats {
+    pub(in crate::core) fn stats_of_proxy(&mut self, with_latencies: bool) -> Stats {
         let merge = if with_latencies { Stats::merge } else { Stats::merge_counters };
         let mut sum = Stats::default();
         merge(&mut sum, self.stats());

@@ -28,7 +28,7 @@ impl WorkerCore {
 
     /// A line of another worker.
     pub fn monitored(&mut self, line: &Bytes) {
-        self.monitors.tell_monitors(&mut self.base, line);
+        self.monitors.tell(&mut self.base, line);
     }
 
     /// What another worker has to say.
@@ -44,7 +44,7 @@ impl WorkerCore {
         self.settle();
     }
 
-    /// Another worker's client sent a command that [`Action::AskWorkers`] passed on.
+    /// Another worker's client sent a command that [`Action::AskWorkers`](crate::core::Action::AskWorkers) passed on.
     pub fn answer_worker(&mut self, raw: &Bytes, now: Now) -> Bytes {
         self.base.set_now(now);
         let reply = self.run_for_nobody(raw);
@@ -79,7 +79,11 @@ impl WorkerCore {
     }
 
     /// Has all workers carry out these orders of a client that has left, behind the one that is under way.
-    pub(crate) fn order_for_departed(&mut self, key: ClientKey, mut then: VecDeque<Bytes>) {
+    pub(in crate::core) fn order_for_departed(
+        &mut self,
+        key: ClientKey,
+        mut then: VecDeque<Bytes>,
+    ) {
         if let Some(orders) = self.workers_asks.further_orders(key) {
             *orders = then;
         } else if let Some(request) = then.pop_front() {

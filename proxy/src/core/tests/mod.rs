@@ -27,11 +27,10 @@ use crate::core::clients::Client;
 use bytes::{BufMut, Bytes, BytesMut};
 use holdfast_proto::frame::push::Registration;
 use holdfast_proto::frame::{
-    AnswerStatus, RECORD_HEADER_LEN, ReadRequest, RecordHeader, Request as Frame, split_record,
+    AnswerStatus, RECORD_HEADER_LEN, ReadRequest, RecordHeader, RecordOp, Request as Frame,
+    Response, flags, split_record,
 };
-use holdfast_proto::frame::{RecordOp, Response, flags};
-use holdfast_proto::ids::NodeId;
-use holdfast_proto::ids::{ShardId, Term};
+use holdfast_proto::ids::{NodeId, ShardId, Term};
 use holdfast_proto::parameters::ClusterSettings;
 use holdfast_proto::resp::encode;
 use holdfast_proto::slot::Slot;

@@ -19,7 +19,7 @@ pub(crate) use habits::Habits;
 pub(super) use plan::Work;
 
 use super::{Census, Resolved};
-use crate::core::base::Base;
+use crate::core::base::{BODY_BYTES_MAX, Base};
 use crate::core::clients::Stall;
 use crate::core::index::{ClientIndex, ShardIndex};
 use crate::core::upstream::{Asker, Draft, Handle, Kind, Owner, Request};
@@ -67,11 +67,6 @@ impl CrossShard {
         self.transactions.keys().copied().collect()
     }
 
-    fn next_number(&mut self) -> u64 {
-        self.number += 1;
-        self.number
-    }
-
     /// A client's command that needs several shards. `body`: the command as a shard gets it.
     pub(super) fn route_across(
         &mut self,
@@ -85,10 +80,10 @@ impl CrossShard {
         if !base.topology.has_transactions() {
             return base.reject(index, resolved.index, respond::NO_TRANSACTIONS);
         }
-        if body.len() + transaction::VALUES_BYTES_MAX * 2 > super::routing::BODY_BYTES_MAX {
+        if body.len() + transaction::VALUES_BYTES_MAX * 2 > BODY_BYTES_MAX {
             return base.reject(index, resolved.index, "ERR the command is too long");
         }
-        census.take_census(base, index, resolved.spec, &request, true);
+        census.count(base, index, resolved.spec, &request, true);
         if let Some(asker) = base.reserve_reply(index) {
             self.begin_command(base, asker, resolved, request, body);
         }
@@ -168,6 +163,11 @@ impl CrossShard {
                 self.recoveries.recover(base, id, [slot].into());
             }
         }
+    }
+
+    fn next_number(&mut self) -> u64 {
+        self.number += 1;
+        self.number
     }
 }
 

@@ -79,13 +79,7 @@ impl Recoveries {
         self.finished.entry(id.home).or_default().push(id);
     }
 
-    pub(crate) fn recovery_answered(
-        &mut self,
-        base: &mut Base,
-        number: u64,
-        slot: u32,
-        payload: &[u8],
-    ) {
+    pub(crate) fn answered(&mut self, base: &mut Base, number: u64, slot: u32, payload: &[u8]) {
         let Some(recovery) = self.all.get_mut(&number) else { return };
         let id = recovery.id;
         match (&mut recovery.unfinished, outcome_of(payload)) {

@@ -162,7 +162,7 @@ pub(super) fn reset(core: &mut WorkerCore, index: ClientIndex, _: &RawRequest, o
     let subscriptions = client.subscriptions.take();
     let tracking = client.tracking.take();
     core.pubsub.forget_subscriptions(index, subscriptions);
-    core.tracking.stop_tracking(&mut core.pubsub, index, tracking);
+    core.tracking.stop(&mut core.pubsub, index, tracking);
     let Some(client) = core.base.clients.get_mut(index) else { return };
     client.transaction = None;
     client.forget_watches();
@@ -178,7 +178,7 @@ pub(super) fn reset(core: &mut WorkerCore, index: ClientIndex, _: &RawRequest, o
         labels.name.clear();
     }
     core.base.clients.set_authenticated(index, open);
-    core.monitors.end_monitor(&mut core.base, &mut core.pubsub, index, generation);
+    core.monitors.end(&mut core.base, &mut core.pubsub, index, generation);
     encode::simple(out, "RESET");
 }
 

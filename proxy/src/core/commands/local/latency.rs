@@ -39,20 +39,6 @@ pub(crate) struct LatencyMonitor {
 }
 
 impl LatencyMonitor {
-    fn note(&mut self, event: &'static str, unix_s: u64, latency_ms: u64) {
-        let series = self.events.entry(event).or_default();
-        series.max_ms = series.max_ms.max(latency_ms);
-        match series.samples.last_mut() {
-            Some(last) if last.unix_s == unix_s => {
-                last.latency_ms = last.latency_ms.max(latency_ms)
-            }
-            _ => series.samples.push(Sample { unix_s, latency_ms }),
-        }
-        if series.samples.len() > SAMPLES_MAX {
-            series.samples.remove(0);
-        }
-    }
-
     /// A shard answered a request.
     pub(crate) fn count_answer(&mut self, base: &mut Base, request: &Request, reply: &[u8]) {
         let usec = base.now_us - request.received_us;
@@ -76,6 +62,20 @@ impl LatencyMonitor {
         }
         let event = if spec.flags.has(command::flag::FAST) { "fast-command" } else { "command" };
         self.note(event, base.unix_us / 1_000_000, usec / 1000);
+    }
+
+    fn note(&mut self, event: &'static str, unix_s: u64, latency_ms: u64) {
+        let series = self.events.entry(event).or_default();
+        series.max_ms = series.max_ms.max(latency_ms);
+        match series.samples.last_mut() {
+            Some(last) if last.unix_s == unix_s => {
+                last.latency_ms = last.latency_ms.max(latency_ms)
+            }
+            _ => series.samples.push(Sample { unix_s, latency_ms }),
+        }
+        if series.samples.len() > SAMPLES_MAX {
+            series.samples.remove(0);
+        }
     }
 }
 

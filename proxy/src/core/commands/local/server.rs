@@ -37,7 +37,7 @@ pub(super) fn monitor(
     _: &RawRequest,
     out: &mut BytesMut,
 ) {
-    core.monitors.begin_monitor(&mut core.base, &mut core.pubsub, index);
+    core.monitors.begin(&mut core.base, &mut core.pubsub, index);
     encode::ok(out);
 }
 

@@ -166,28 +166,6 @@ impl PubSub {
         self.seen.tick(now_us);
     }
 
-    fn note_progress(&mut self, now_us: u64) {
-        self.unconfirmed_since_us = self.unconfirmed_since_us.map(|_| now_us);
-    }
-
-    /// The number of the registration that will announce what changed so far.
-    fn announcing(&self) -> u64 {
-        self.number + u64::from(!self.changed.is_empty())
-    }
-
-    fn note_change(&mut self, topic: Topic, name: &Bytes) -> &mut Subscribers {
-        self.changes += 1;
-        let subscribers = self.topics[topic as usize].entry(name.clone()).or_insert_with(|| {
-            self.room.take(name);
-            Subscribers::default()
-        });
-        if !subscribers.changed {
-            subscribers.changed = true;
-            self.changed.push_back((topic, name.clone()));
-        }
-        subscribers
-    }
-
     pub(crate) fn follow(&mut self, topology: &v1::Topology) {
         self.room.follow(topology);
     }
@@ -224,19 +202,6 @@ impl PubSub {
         }
     }
 
-    /// Ends a subscription when the nodes know it.
-    fn leave(&mut self, topic: Topic, name: &Bytes, client: ClientIndex) {
-        let number = self.number + 1;
-        let subscribers = self.note_change(topic, name);
-        if let Some(&subscriber) = subscribers.clients.get(&client) {
-            subscribers.insert(
-                client,
-                Subscriber { number, leaves: true, last_end: number, ..subscriber },
-            );
-            self.leaving.push_back((number, topic, name.clone(), client));
-        }
-    }
-
     pub(crate) fn remove(&mut self, topic: Topic, name: &Bytes, client: ClientIndex) {
         self.note_change(topic, name).remove(client);
     }
@@ -258,80 +223,6 @@ impl PubSub {
         }
         self.matching = Allowance::default();
         by_client.into_keys().collect()
-    }
-
-    /// Entries for some that changed; names without clients are forgotten.
-    fn take_changes(&mut self) -> BytesMut {
-        let mut entries = BytesMut::new();
-        while let Some((topic, name)) = self.changed.pop_front_if(|(_, name)| fits(&entries, name))
-        {
-            let topics = &mut self.topics[topic as usize];
-            let Some(subscribers) = topics.get_mut(&name) else { continue };
-            subscribers.changed = false;
-            Registration { topic, name: &name, clients: subscribers.staying() }
-                .encode(&mut entries);
-            if subscribers.clients.is_empty() {
-                topics.remove(&name);
-                self.room.give_back(&name);
-            }
-        }
-        entries
-    }
-
-    /// The nodes know of these ends: nothing more comes for them.
-    fn forget_left(&mut self) {
-        while let Some((_, topic, name, client)) =
-            self.leaving.pop_front_if(|(number, ..)| *number <= self.confirmed)
-        {
-            let topics = &mut self.topics[topic as usize];
-            let Some(subscribers) = topics.get_mut(&name) else { continue };
-            let left = |s: &Subscriber| s.leaves && s.number <= self.confirmed;
-            if subscribers.clients.get(&client).is_some_and(left) {
-                subscribers.remove(client);
-            }
-            if subscribers.clients.is_empty() && !subscribers.changed {
-                topics.remove(&name);
-                self.room.give_back(&name);
-            }
-        }
-    }
-
-    /// The clients for whom a node counted that has taken note of registration `registered`.
-    fn collect(&self, registered: u64, topic: Topic, name: &[u8], out: &mut Vec<Target>) {
-        out.clear();
-        let Some(subscribers) = self.topics[topic as usize].get(name) else { return };
-        let known = registered.max(self.confirmed);
-        out.extend(subscribers.clients.iter().filter_map(|(&client, subscriber)| {
-            let Subscriber { generation, number, leaves, last_end } = *subscriber;
-            let place = match leaves {
-                _ if number <= self.confirmed => Place::Next,
-                false if number <= known => Place::Behind(number),
-                // Also if it has subscribed again since: what the node has counted it for is still on its way.
-                _ if last_end > self.confirmed => Place::Before(last_end),
-                _ => return None,
-            };
-            Some(Target { client, generation, place })
-        }));
-    }
-
-    /// Who published the message, if it was a client of this worker.
-    fn publisher_of(&self, source: Source, upstream: &Upstream) -> Option<Asker> {
-        let Source::Worker { worker, number, .. } = source else { return None };
-        if worker != self.publisher {
-            return None;
-        }
-        let at = self.in_flight.binary_search_by_key(&number, |(number, _)| *number).ok()?;
-        upstream.asker_of(self.in_flight[at].1)
-    }
-
-    /// The smallest number that may be sent again; at most the next one.
-    fn oldest_in_flight(&mut self, upstream: &Upstream) -> u64 {
-        while let Some((_, handle)) = self.in_flight.front()
-            && !upstream.is_open(*handle)
-        {
-            self.in_flight.pop_front();
-        }
-        self.in_flight.front().map_or(self.published + 1, |(number, _)| *number)
     }
 
     pub(super) fn handle_subscription(
@@ -498,7 +389,7 @@ impl PubSub {
     }
 
     /// Tells a node everything: its link is new.
-    pub(crate) fn register_everything(&mut self, base: &mut Base, link: LinkIndex) {
+    pub(crate) fn register_everything(&self, base: &mut Base, link: LinkIndex) {
         if self.number == 0 {
             return;
         }
@@ -703,6 +594,117 @@ impl PubSub {
             base.clients.pushed(index, backlog);
         }
         self.targets = targets;
+    }
+
+    // ---- bookkeeping -----------------------------------------------------------------------------
+
+    fn note_progress(&mut self, now_us: u64) {
+        self.unconfirmed_since_us = self.unconfirmed_since_us.map(|_| now_us);
+    }
+
+    /// The number of the registration that will announce what changed so far.
+    fn announcing(&self) -> u64 {
+        self.number + u64::from(!self.changed.is_empty())
+    }
+
+    fn note_change(&mut self, topic: Topic, name: &Bytes) -> &mut Subscribers {
+        self.changes += 1;
+        let subscribers = self.topics[topic as usize].entry(name.clone()).or_insert_with(|| {
+            self.room.take(name);
+            Subscribers::default()
+        });
+        if !subscribers.changed {
+            subscribers.changed = true;
+            self.changed.push_back((topic, name.clone()));
+        }
+        subscribers
+    }
+
+    /// Ends a subscription when the nodes know it.
+    fn leave(&mut self, topic: Topic, name: &Bytes, client: ClientIndex) {
+        let number = self.number + 1;
+        let subscribers = self.note_change(topic, name);
+        if let Some(&subscriber) = subscribers.clients.get(&client) {
+            subscribers.insert(
+                client,
+                Subscriber { number, leaves: true, last_end: number, ..subscriber },
+            );
+            self.leaving.push_back((number, topic, name.clone(), client));
+        }
+    }
+
+    /// Entries for some that changed; names without clients are forgotten.
+    fn take_changes(&mut self) -> BytesMut {
+        let mut entries = BytesMut::new();
+        while let Some((topic, name)) = self.changed.pop_front_if(|(_, name)| fits(&entries, name))
+        {
+            let topics = &mut self.topics[topic as usize];
+            let Some(subscribers) = topics.get_mut(&name) else { continue };
+            subscribers.changed = false;
+            Registration { topic, name: &name, clients: subscribers.staying() }
+                .encode(&mut entries);
+            if subscribers.clients.is_empty() {
+                topics.remove(&name);
+                self.room.give_back(&name);
+            }
+        }
+        entries
+    }
+
+    /// The nodes know of these ends: nothing more comes for them.
+    fn forget_left(&mut self) {
+        while let Some((_, topic, name, client)) =
+            self.leaving.pop_front_if(|(number, ..)| *number <= self.confirmed)
+        {
+            let topics = &mut self.topics[topic as usize];
+            let Some(subscribers) = topics.get_mut(&name) else { continue };
+            let left = |s: &Subscriber| s.leaves && s.number <= self.confirmed;
+            if subscribers.clients.get(&client).is_some_and(left) {
+                subscribers.remove(client);
+            }
+            if subscribers.clients.is_empty() && !subscribers.changed {
+                topics.remove(&name);
+                self.room.give_back(&name);
+            }
+        }
+    }
+
+    /// The clients for whom a node counted that has taken note of registration `registered`.
+    fn collect(&self, registered: u64, topic: Topic, name: &[u8], out: &mut Vec<Target>) {
+        out.clear();
+        let Some(subscribers) = self.topics[topic as usize].get(name) else { return };
+        let known = registered.max(self.confirmed);
+        out.extend(subscribers.clients.iter().filter_map(|(&client, subscriber)| {
+            let Subscriber { generation, number, leaves, last_end } = *subscriber;
+            let place = match leaves {
+                _ if number <= self.confirmed => Place::Next,
+                false if number <= known => Place::Behind(number),
+                // Also if it has subscribed again since: what the node has counted it for is still on its way.
+                _ if last_end > self.confirmed => Place::Before(last_end),
+                _ => return None,
+            };
+            Some(Target { client, generation, place })
+        }));
+    }
+
+    /// Who published the message, if it was a client of this worker.
+    fn publisher_of(&self, source: Source, upstream: &Upstream) -> Option<Asker> {
+        let Source::Worker { worker, number, .. } = source else { return None };
+        if worker != self.publisher {
+            return None;
+        }
+        let at = self.in_flight.binary_search_by_key(&number, |(number, _)| *number).ok()?;
+        upstream.asker_of(self.in_flight[at].1)
+    }
+
+    /// The smallest number that may be sent again; at most the next one.
+    fn oldest_in_flight(&mut self, upstream: &Upstream) -> u64 {
+        while let Some((_, handle)) = self.in_flight.front()
+            && !upstream.is_open(*handle)
+        {
+            self.in_flight.pop_front();
+        }
+        self.in_flight.front().map_or(self.published + 1, |(number, _)| *number)
     }
 }
 

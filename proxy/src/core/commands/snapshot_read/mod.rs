@@ -9,7 +9,7 @@ mod group;
 use super::local::Handler;
 use super::routing::is_logged;
 use super::{Census, CrossShard, Resolved, tracking};
-use crate::core::base::Base;
+use crate::core::base::{BODY_BYTES_MAX, Base};
 use crate::core::index::{ClientIndex, ShardIndex};
 use crate::core::respond;
 use crate::core::stats::NO_COMMAND;
@@ -68,11 +68,11 @@ impl SnapshotRead {
 
 /// With all values that may be fetched for it. A node closes the link on which a longer one comes.
 fn fits_a_frame(request: &RawRequest) -> bool {
-    request.raw.len() + VALUES_BYTES_MAX <= super::routing::BODY_BYTES_MAX
+    request.raw.len() + VALUES_BYTES_MAX <= BODY_BYTES_MAX
 }
 
 impl SnapshotReads {
-    pub(super) fn route_snapshot(
+    pub(super) fn route(
         &mut self,
         base: &mut Base,
         census: &mut Census,
@@ -97,7 +97,7 @@ impl SnapshotReads {
         if let Some(shard) = stuck {
             return base.park_for_shard(index, shard, request);
         }
-        census.take_census(base, index, resolved.spec, &request, true);
+        census.count(base, index, resolved.spec, &request, true);
         base.stats.commands += 1;
         let Some(client) = base.clients.get_mut(index) else { return };
         let asker =
@@ -162,7 +162,7 @@ impl SnapshotReads {
         // The map may have changed since the last round. Then so have the versions.
         if read.attempt.slots().any(|slot| base.upstream.map().shard_of(slot).is_none()) {
             if asker.is_some() {
-                self.finish_snapshot(base, index, &respond::error_bytes(respond::SLOT_NOT_SERVED));
+                self.finish(base, index, &respond::error_bytes(respond::SLOT_NOT_SERVED));
             }
             return;
         }
@@ -186,7 +186,7 @@ impl SnapshotReads {
     }
 
     /// A shard has answered; the last one of a round decides how it goes on.
-    pub(crate) fn snapshot_answered(
+    pub(crate) fn answered(
         &mut self,
         base: &mut Base,
         cross_shard: &mut CrossShard,
@@ -215,7 +215,7 @@ impl SnapshotReads {
         match next {
             _ if !is_wanted => drop(self.remove_snapshot(index)),
             Next::Round => self.send_round(base, index, Some(asker)),
-            Next::Reply(reply) => self.finish_snapshot(base, index, &reply),
+            Next::Reply(reply) => self.finish(base, index, &reply),
             Next::Conflict | Next::Outdated => self.retry_snapshot(base, cross_shard, index),
         }
     }
@@ -236,7 +236,7 @@ impl SnapshotReads {
                 return self.send_round(base, index, Some(asker));
             }
         };
-        self.finish_snapshot(base, index, &respond::error_bytes(error));
+        self.finish(base, index, &respond::error_bytes(error));
     }
 
     fn remove_snapshot(&mut self, index: usize) -> SnapshotRead {
@@ -245,7 +245,7 @@ impl SnapshotReads {
         read
     }
 
-    pub(crate) fn finish_snapshot(&mut self, base: &mut Base, index: usize, reply: &[u8]) {
+    pub(crate) fn finish(&mut self, base: &mut Base, index: usize, reply: &[u8]) {
         let SnapshotRead { members, resolved, begun_us, .. } = self.remove_snapshot(index);
         answer_members(base, &members, resolved, begun_us, reply);
     }
