@@ -130,7 +130,8 @@ async fn serve(
     let dashboard = config.dashboard.as_ref().map(|dashboard| dashboard.listen);
     let sentinel = Arc::new(Sentinel::new(config, secret, group, orders, sight));
     tokio::spawn(inputs::run(Arc::clone(&sentinel)));
-    tokio::spawn(ages::run(Arc::clone(&sentinel)));
+    let data_dir = sentinel.config.data_dir.clone();
+    tokio::spawn(ages::run(Arc::clone(&sentinel.sight.ages), sentinel.group.clone(), data_dir));
     tokio::spawn(recall::run(Arc::clone(&sentinel)));
     jobs::start(&sentinel);
     if let Some(listener) = metrics {

@@ -1,6 +1,7 @@
-//! The time that a shell passes to the cores.
+//! The time that a shell passes to the cores, and how it is shown.
 
 use holdfast_platform::clock;
+use jiff::Timestamp;
 use std::time::Duration;
 
 /// The clocks as a shell reads them.
@@ -14,4 +15,10 @@ pub struct Now {
 
 pub(crate) fn now() -> Now {
     Now { monotonic: clock::monotonic(), unix_ms: clock::wall_ms() }
+}
+
+/// `YYYY-MM-DD hh:mm:ss.mmm` in UTC.
+pub fn date_and_time(unix_ms: u64) -> String {
+    let time = i64::try_from(unix_ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
+    time.map_or_else(|| format!("{unix_ms} ms"), |time| time.strftime("%F %T.%3f").to_string())
 }

@@ -8,7 +8,7 @@ use anyhow::bail;
 use holdfast_backup::deletion::{self, Deleted, NotDeleted};
 use holdfast_backup::retention::pin_name;
 use holdfast_backup::{BackupError, Manifest, ShardPart};
-use holdfast_sentinel::metadata::state::date_and_time;
+use holdfast_sentinel::time::date_and_time;
 use indicatif::{HumanBytes, HumanCount};
 
 pub(super) async fn list(source: &Source, cluster: &ClusterArgs) -> anyhow::Result<()> {

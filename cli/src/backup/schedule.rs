@@ -10,7 +10,7 @@ use holdfast_backup::KeyRing;
 use holdfast_backup::retention::{self, Keep};
 use holdfast_proto::parameters::ClusterSettings;
 use holdfast_proto::v1::BackupStatus;
-use holdfast_sentinel::metadata::state::date_and_time;
+use holdfast_sentinel::time::date_and_time;
 use holdfast_sentinel::{input, reports};
 use indicatif::HumanBytes;
 use std::collections::BTreeMap;

@@ -7,9 +7,9 @@ use holdfast_proto::v1::{
     RecoverShardReply, RefoundSentinelsRequest, ReplicaRole, SentinelIntroduction, ShardCopy,
     Topology,
 };
-use holdfast_sentinel::metadata::state::date_and_time;
 use holdfast_sentinel::raft::bootstrap::{WAY_OUT, are_two_foundings, has_metadata};
 use holdfast_sentinel::reports::names;
+use holdfast_sentinel::time::date_and_time;
 use std::io::{BufRead, IsTerminal, Write};
 
 /// What the sentinels' own group is called.

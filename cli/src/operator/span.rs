@@ -1,6 +1,6 @@
 //! Spans of time as people write them: `12h`, `90d`, `always`.
 
-use holdfast_sentinel::metadata::state::date_and_time;
+use holdfast_sentinel::time::date_and_time;
 use std::time::Duration;
 
 /// How long something holds; `None`: for ever.

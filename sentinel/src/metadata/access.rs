@@ -4,17 +4,17 @@ pub use super::stored::Access;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 
-use holdfast_proto::acl::{self, RuleError, User};
+use holdfast_proto::acl;
 use holdfast_proto::v1;
 use holdfast_proto::v1::access_change::Step;
 
 use super::limits::{
     CREDENTIAL_USER_LEN_MAX, CREDENTIALS_MAX, LABEL_LEN_MAX, OPERATORS_MAX, USER_LEN_MAX,
 };
-use super::state::date_and_time;
+use super::users::{DEFAULT_USER, user_of};
 use super::{Rejection, groups};
+use crate::time::date_and_time;
 
-const DEFAULT_USER: &str = "default";
 /// Of the credentials that a rotation makes of the former passwords.
 pub(super) const OLD: &str = "old-";
 
@@ -163,7 +163,7 @@ impl Access {
             };
         }
         if self.operators.len() >= OPERATORS_MAX {
-            return Err(Rejection::TooMany("operators"));
+            return Err(Rejection::TooMany("operators", OPERATORS_MAX));
         }
         let role = role_name(operator.role());
         let text = format!("operator {name} created: {role}{}", until(*expires_ms));
@@ -189,7 +189,7 @@ impl Access {
             };
         }
         if self.credentials.len() >= CREDENTIALS_MAX {
-            return Err(Rejection::TooMany("credentials"));
+            return Err(Rejection::TooMany("credentials", CREDENTIALS_MAX));
         }
         let mut rules = user_of(spec, user)?;
         if rules.nopass {
@@ -254,7 +254,7 @@ impl Access {
             });
         }
         if self.credentials.len() > CREDENTIALS_MAX {
-            return Err(Rejection::TooMany("credentials"));
+            return Err(Rejection::TooMany("credentials", CREDENTIALS_MAX));
         }
         if user == DEFAULT_USER {
             spec.password.clone_from(password);
@@ -355,77 +355,6 @@ pub fn role(name: &str) -> Option<v1::OperatorRole> {
     roles.into_iter().find(|role| role_name(*role) == name)
 }
 
-/// The change that gives a user, who may be new, these permissions and no others. Passwords are somebody else's
-/// business. `enabled`: may it connect? `None`: as it is, and a new one may.
-///
-/// # Errors
-/// What is wrong with the rules, for people.
-pub fn permit(
-    spec: &v1::ClusterSpec,
-    name: &str,
-    rules: &str,
-    enabled: Option<bool>,
-) -> Result<v1::UserChange, String> {
-    let present = user_of(spec, name).ok();
-    if name == holdfast_proto::internal::USER {
-        return Err(format!("the user '{name}' is the cluster's own"));
-    }
-    // It would forge lines of ACL LIST and of the history.
-    let is_odd = name.contains(|c: char| c.is_whitespace() || c.is_control());
-    if present.is_none() && (is_odd || !(1..=LABEL_LEN_MAX).contains(&name.len())) {
-        return Err(format!("a user's name has 1 to {LABEL_LEN_MAX} characters, and no spaces"));
-    }
-    let enabled = enabled.unwrap_or_else(|| present.as_ref().is_none_or(|user| user.enabled));
-    let words: Vec<&str> = rules.split_whitespace().collect();
-    acl::check_count(words.len())?;
-    let words = acl::merge_selectors(&words)
-        .map_err(|word| format!("the parenthesis at '{word}' is never closed"))?;
-    let mut user = present.unwrap_or_default();
-    let clear = ["resetkeys", "resetchannels", "-@all", "clearselectors"].map(str::to_owned);
-    for word in clear.iter().chain(&words) {
-        let others = ["nopass", "resetpass", "reset", "on", "off"];
-        if word.starts_with(['>', '<', '#', '!']) || others.contains(&word.to_lowercase().as_str())
-        {
-            return Err(format!(
-                "'{word}' is not a permission: passwords and on/off are set separately"
-            ));
-        }
-        user.apply(word).map_err(|error| match error {
-            RuleError::Syntax => format!(
-                "'{word}' is not a rule: write ~keys, &channels, +command, -command or +@category, with spaces between them"
-            ),
-            RuleError::UnknownCommand => format!("'{word}' names no command or category"),
-            error => format!("'{word}': {error}"),
-        })?;
-    }
-    user.enabled = enabled;
-    let expected = spec.users.get(name).cloned().unwrap_or_default();
-    Ok(v1::UserChange { name: name.to_owned(), expected, rules: user.describe() })
-}
-
-/// The change that deletes a user.
-///
-/// # Errors
-/// If there is none that can be deleted.
-pub fn delete_user(spec: &v1::ClusterSpec, name: &str) -> Result<v1::UserChange, String> {
-    match spec.users.get(name) {
-        _ if name == DEFAULT_USER => Err("the user 'default' cannot be deleted".to_owned()),
-        None => Err(format!("there is no user '{name}'")),
-        Some(expected) => {
-            let (name, expected) = (name.to_owned(), expected.clone());
-            Ok(v1::UserChange { name, expected, rules: String::new() })
-        }
-    }
-}
-
-fn user_of(spec: &v1::ClusterSpec, name: &str) -> Result<User, Rejection> {
-    match spec.users.get(name) {
-        Some(rules) => User::parse(rules).map_err(|error| invalid(error.to_string())),
-        None if name == DEFAULT_USER => Ok(User::with_password(&spec.password)),
-        None => Err(invalid(format!("there is no user '{name}'"))),
-    }
-}
-
 fn would_end(v1::Credential { name, .. }: &v1::Credential) -> Rejection {
     invalid(format!(
         "this password would end with the credential '{name}': choose another, or delete that first"
@@ -485,7 +414,9 @@ fn remove<T>(list: &mut Vec<T>, which: impl Fn(&T) -> bool) -> Option<T> {
 pub(super) mod tests {
     use super::*;
     use crate::metadata::command::{Command, Found, LogRecord};
+    use crate::metadata::users::{delete_user, permit};
     use crate::metadata::{Metadata, Outcome};
+    use holdfast_proto::acl::User;
 
     pub(crate) const DAY_MS: u64 = 86_400_000;
 

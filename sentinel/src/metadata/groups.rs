@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use holdfast_proto::acl::{User, count_rules};
 use holdfast_proto::v1::{ClusterSpec, GroupChange, UserGroup};
 
-use super::access::permit;
 use super::limits::{SPEC_LEN_MAX, USER_LEN_MAX, USERS_MAX};
+use super::users::permit;
 
 /// With the longest rules that is 4 MiB of metadata.
 const GROUPS_MAX: usize = 256;

@@ -6,7 +6,7 @@ use holdfast_proto::slot::SLOT_COUNT;
 use holdfast_proto::v1;
 use prost::Message as _;
 
-use super::state::Rejection;
+use super::outcome::Rejection;
 
 /// How many events the history keeps: weeks of an ordinary cluster in about a megabyte.
 pub(super) const EVENTS_MAX: usize = 4096;
@@ -58,7 +58,7 @@ pub(super) fn cut(mut text: String) -> String {
 pub(super) fn check_length(spec: &v1::ClusterSpec) -> Result<(), Rejection> {
     let len = spec.encoded_len();
     let fits = len <= SPEC_LEN_MAX;
-    if fits { Ok(()) } else { Err(Rejection::SpecTooLong { len }) }
+    if fits { Ok(()) } else { Err(Rejection::SpecTooLong { len, most: SPEC_LEN_MAX }) }
 }
 
 /// Checked before the log only, so concurrent changes can pass the limit. One that adds no rules is always taken.

@@ -12,12 +12,14 @@ pub mod command;
 mod groups;
 mod limits;
 mod nodes;
+mod outcome;
 pub mod replicas;
 pub mod resharding;
 mod rotation;
 pub(crate) mod rules;
 pub mod shards;
 pub mod state;
+pub mod users;
 
 /// What is written to disk, generated from `sentinel/proto`.
 #[allow(clippy::all, unreachable_pub, missing_docs)]
@@ -30,4 +32,5 @@ mod tests;
 
 pub use command::{Command, LogRecord};
 pub(crate) use nodes::{displaced, displaces};
-pub use state::{Metadata, Outcome, Rejection, worker_id_at};
+pub use outcome::{Outcome, Rejection};
+pub use state::{Metadata, worker_id_at};

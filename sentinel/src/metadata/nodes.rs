@@ -4,8 +4,9 @@ use holdfast_proto::v1;
 
 use super::command::{RegisterNode, RemoveNode, SetClock, SetHealth, SetLevel};
 use super::limits::{MACHINES_MAX, check_node};
+use super::outcome::{Applied, Outcome, Rejection};
 use super::replicas::end_duty;
-use super::state::{Applied, Metadata, Outcome, Rejection};
+use super::state::Metadata;
 
 impl Metadata {
     pub(super) fn register_node(&mut self, command: &RegisterNode) -> Applied {
@@ -59,7 +60,7 @@ impl Metadata {
 
     fn add_node(&mut self, mut node: v1::NodeInfo) -> Applied {
         if self.topology_mut()?.nodes.len() >= MACHINES_MAX {
-            return Err(Rejection::TooMany("nodes"));
+            return Err(Rejection::TooMany("nodes", MACHINES_MAX));
         }
         self.last_node_id += 1;
         let id = self.last_node_id;

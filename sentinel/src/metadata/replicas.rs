@@ -13,8 +13,8 @@ use super::command::{
     AddReserve, DropReserve, GiveUpPlace, GoOnAlone, ReleaseReplica, ReturnPlace, SetDuty, SetPlan,
     TakePlace,
 };
-use super::shards::shard_at_epoch;
-use super::state::{Applied, Metadata, Outcome, Rejection};
+use super::outcome::{Applied, Outcome, Rejection};
+use super::state::Metadata;
 
 /// Copies that a shard can have: any other number costs a copy and bears no more losses.
 pub const COPIES: [u32; 4] = [1, 2, 3, 5];
@@ -392,6 +392,19 @@ pub fn mode_name(mode: PersistenceMode) -> &'static str {
         PersistenceMode::AofAlways => "aof-always",
         PersistenceMode::AofEverysec | PersistenceMode::Unspecified => "aof-everysec",
     }
+}
+
+pub(super) fn shard_at_epoch(
+    topology: &mut v1::Topology,
+    id: u32,
+    expected: u64,
+) -> Result<&mut v1::ShardInfo, Rejection> {
+    let shard = topology.shards.iter_mut().find(|s| s.id == id);
+    let shard = shard.ok_or(Rejection::UnknownShard(id))?;
+    if shard.epoch != expected {
+        return Err(Rejection::StaleEpoch { shard: id, expected, actual: shard.epoch });
+    }
+    Ok(shard)
 }
 
 fn reserve(shard: &v1::ShardInfo, raft_id: u64) -> Result<usize, Rejection> {

@@ -7,9 +7,10 @@ use holdfast_proto::v1::MovePhase;
 use holdfast_proto::{placement, v1};
 
 use super::command::Command;
+use super::outcome::{Applied, Outcome, Rejection};
 use super::rules;
 use super::shards::{check_placed, founders};
-use super::state::{Applied, Metadata, Outcome, Rejection};
+use super::state::Metadata;
 
 impl From<ReshardStep> for Command {
     fn from(step: ReshardStep) -> Self {

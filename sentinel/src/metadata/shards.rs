@@ -10,8 +10,10 @@ use super::command::{
     CreateShards, PlacedShard, PrimaryIs, PromoteReplica, RecoverShard, RefoundShard,
     ReplaceReplica,
 };
-use super::replicas::{check_intact, places};
-use super::state::{Applied, Metadata, Outcome, Rejection, date_and_time};
+use super::outcome::{Applied, Outcome, Rejection};
+use super::replicas::{check_intact, places, shard_at_epoch};
+use super::state::Metadata;
+use crate::time::date_and_time;
 
 impl Metadata {
     pub(super) fn create_shards(&mut self, command: &CreateShards) -> Applied {
@@ -251,19 +253,6 @@ impl Metadata {
         self.event("shard-refounded", command.shard, from.node, text);
         Ok(Outcome::Done)
     }
-}
-
-pub(super) fn shard_at_epoch(
-    topology: &mut v1::Topology,
-    id: u32,
-    expected: u64,
-) -> Result<&mut v1::ShardInfo, Rejection> {
-    let shard = topology.shards.iter_mut().find(|s| s.id == id);
-    let shard = shard.ok_or(Rejection::UnknownShard(id))?;
-    if shard.epoch != expected {
-        return Err(Rejection::StaleEpoch { shard: id, expected, actual: shard.epoch });
-    }
-    Ok(shard)
 }
 
 /// Slots of shard number `at` (from 0) of `count`: sizes differ by one at most.

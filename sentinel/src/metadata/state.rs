@@ -4,7 +4,6 @@ pub use super::stored::Metadata;
 use bytes::Bytes;
 use holdfast_proto::topology::REFOUNDING;
 use holdfast_proto::{acl, internal, parameters, placement, v1};
-use jiff::Timestamp;
 use prost::Message;
 
 use super::access::Access;
@@ -14,85 +13,14 @@ use super::command::{
     RegisterProxy, RetireProxy, SetSettings,
 };
 use super::limits::{
-    EVENTS_MAX, MACHINES_MAX, PROXY_WORKERS_MAX, SPEC_LEN_MAX, USER_LEN_MAX, USERS_MAX,
-    check_length, check_names, check_spec, cut,
+    EVENTS_MAX, MACHINES_MAX, PROXY_WORKERS_MAX, USER_LEN_MAX, USERS_MAX, check_length,
+    check_names, check_spec, cut,
 };
+use super::outcome::{Applied, Outcome, Rejection};
 
 const BACKUP_SCHEDULE: &str = "backup-schedule";
 /// Worker ids that may have been given without any node hearing of it. One given twice would share a lane.
 const WORKERS_UNHEARD_MAX: u64 = 1 << 16;
-
-/// What an accepted command gave.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Outcome {
-    Done,
-    /// Already so: nothing changed.
-    Unchanged,
-    NodeRegistered {
-        id: u64,
-    },
-    ProxyRegistered {
-        id: u64,
-        workers: Vec<u64>,
-    },
-    ReplicaAdded {
-        raft_id: u64,
-    },
-}
-
-/// Why a command did nothing.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Rejection {
-    #[error("the cluster is already bootstrapped")]
-    AlreadyFounded,
-    #[error("the cluster is not bootstrapped yet")]
-    NotFounded,
-    #[error("the log names another cluster than the configuration")]
-    AnotherCluster,
-    #[error("the shards exist already")]
-    ShardsExist,
-    #[error("shard {shard} is at epoch {actual}, the change assumed {expected}")]
-    StaleEpoch { shard: u32, expected: u64, actual: u64 },
-    #[error("shard {shard} already has a primary of term {actual}, not {given}")]
-    StaleTerm { shard: u32, given: u64, actual: u64 },
-    #[error("node {node} runs incarnation {actual} by now, not {given}")]
-    StaleIncarnation { node: u64, given: u64, actual: u64 },
-    #[error("node {node} supports no format version above {known}")]
-    UnknownLevel { node: u64, known: u32 },
-    #[error("there is no node {0}, or no more: with an empty data directory it would be a new one")]
-    UnknownNode(u64),
-    #[error("there is no shard {0}")]
-    UnknownShard(u32),
-    #[error("shard {shard} has no replica {raft_id}")]
-    UnknownReplica { shard: u32, raft_id: u64 },
-    #[error("there is no proxy {0}")]
-    UnknownProxy(u64),
-    #[error("there is no failover of shard {shard} to term {term} in the history")]
-    UnknownFailover { shard: u32, term: u64 },
-    #[error(
-        "node {id} is the data directory of instance {known}, not {given}: \
-         it was copied, or identity.json belongs to another node"
-    )]
-    WrongInstance { id: u64, known: String, given: String },
-    #[error(
-        "DATA-LOSS-POSSIBLE: shard {shard} has {intact} intact replica(s) besides {raft_id} \
-         and needs {needed} to go on without losing acknowledged writes"
-    )]
-    TooFewIntact { shard: u32, raft_id: u64, intact: usize, needed: usize },
-    #[error("user '{0}' was changed by somebody else meanwhile")]
-    StaleUser(String),
-    #[error(
-        "users and settings would take {len} bytes together, and the limit is {SPEC_LEN_MAX}: \
-         nothing was changed"
-    )]
-    SpecTooLong { len: usize },
-    #[error("there are {MACHINES_MAX} {0} already")]
-    TooMany(&'static str),
-    #[error("{0}")]
-    Invalid(String),
-}
-
-pub(super) type Applied = Result<Outcome, Rejection>;
 
 impl Metadata {
     /// The state of a snapshot.
@@ -419,7 +347,7 @@ impl Metadata {
     fn add_proxy(&mut self, command: &RegisterProxy, workers: Vec<u64>) -> Result<u64, Rejection> {
         check_names([&command.client_addr, &command.admin_addr])?;
         if self.topology_mut()?.proxies.len() >= MACHINES_MAX {
-            return Err(Rejection::TooMany("proxies"));
+            return Err(Rejection::TooMany("proxies", MACHINES_MAX));
         }
         self.last_proxy_id += 1;
         let (id, last_seen_ms) = (self.last_proxy_id, self.time_ms);
@@ -684,12 +612,6 @@ fn retire_workers(topology: &mut v1::Topology, next_worker: u64) {
         }
         first = worker + 1;
     }
-}
-
-/// `YYYY-MM-DD hh:mm:ss.mmm` in UTC.
-pub fn date_and_time(unix_ms: u64) -> String {
-    let time = i64::try_from(unix_ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
-    time.map_or_else(|| format!("{unix_ms} ms"), |time| time.strftime("%F %T.%3f").to_string())
 }
 
 /// One sentence for people.

@@ -11,6 +11,8 @@ use super::limits::{EVENTS_MAX, SPEC_LEN_MAX};
 use super::replicas::{check_intact, places};
 use super::shards::even_slots;
 use super::state::*;
+use super::{Outcome, Rejection};
+use crate::time::date_and_time;
 
 fn apply(state: &mut Metadata, command: Command) -> Result<Outcome, Rejection> {
     state.apply(&LogRecord { time_ms: 1000, command: Some(command), ..Default::default() })

@@ -5,7 +5,7 @@
 //! keeps its own in a file that may be lost.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use std::{fs, io};
@@ -14,7 +14,7 @@ use holdfast_platform::beats::Alarm;
 use holdfast_platform::room;
 use holdfast_proto::v1;
 
-use super::shared::Sentinel;
+use super::raft::handle::MetadataGroup;
 
 const FILE: &str = "ages";
 const SAVE_EVERY: Duration = Duration::from_secs(2);
@@ -85,17 +85,16 @@ fn save(folder: &Path, ages: &Known) -> io::Result<()> {
 }
 
 /// Runs as long as the process.
-pub(crate) async fn run(sentinel: Arc<Sentinel>) {
-    let ages = &sentinel.sight.ages;
+pub(crate) async fn run(ages: Arc<Ages>, group: MetadataGroup, data_dir: PathBuf) {
     let mut saved = ages.lock().clone();
     let mut alarm = Alarm::new();
     loop {
         alarm.until_next(SAVE_EVERY).await;
-        let now = ages.follow(&sentinel.group.published().topology);
+        let now = ages.follow(&group.published().topology);
         if now == saved {
             continue;
         }
-        let folder = sentinel.config.data_dir.clone();
+        let folder = data_dir.clone();
         match tokio::task::spawn_blocking(move || save(&folder, &now).map(|()| now)).await {
             Ok(Ok(now)) => saved = now,
             Ok(Err(error)) => {

@@ -52,7 +52,7 @@ pub(crate) struct Identity {
 
 /// Shared between the heartbeat thread and the control task.
 pub(crate) struct Sight {
-    pub(crate) ages: Ages,
+    pub(crate) ages: Arc<Ages>,
     pub(crate) certificates: Certificates,
     heard: Mutex<Heard>,
     /// Of the topology whose nodes are watched.
@@ -66,7 +66,7 @@ pub(crate) struct Sight {
 impl Sight {
     pub(crate) fn new(ages: Ages) -> Self {
         Self {
-            ages,
+            ages: Arc::new(ages),
             certificates: Certificates::default(),
             heard: Mutex::default(),
             founding: AtomicU64::new(0),

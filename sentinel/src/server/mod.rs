@@ -8,5 +8,6 @@ pub(crate) mod jobs;
 pub(crate) mod orders;
 pub(crate) mod raft;
 pub(crate) mod recall;
+mod reminder;
 pub(crate) mod shared;
 pub(crate) mod twin;

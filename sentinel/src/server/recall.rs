@@ -8,12 +8,11 @@
 //! lack. They take it unasked from most of the nodes that they know. If fewer are ahead, an operator decides here too.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_proto::topology::Rank;
 use holdfast_proto::v1;
-use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -21,8 +20,6 @@ use super::orders::Orders;
 use super::shared::Sentinel;
 use crate::metadata::Command;
 use crate::metadata::command::RecordEvent;
-use crate::metadata::replicas::places;
-use crate::metadata::resharding::ReshardStep;
 
 /// A folder is changed only between two processes, so a leader asks the nodes often at first.
 const YOUNG_FOR: Duration = Duration::from_secs(15);
@@ -75,90 +72,6 @@ pub(crate) async fn run(sentinel: Arc<Sentinel>) {
                 tracing::warn!(%error, "the nodes know a later topology, which is not taken")
             }
         }
-    }
-}
-
-/// The latest topology that a node was found to be ahead with.
-#[derive(Default)]
-pub(crate) struct Reminder {
-    kept: Mutex<Option<v1::Topology>>,
-    brought: Notify,
-}
-
-impl Reminder {
-    /// Takes note of what a node knows, if that is more than `own`.
-    pub(crate) fn keep(&self, known: &v1::Topology, own: &v1::Topology) {
-        let mut kept = self.lock();
-        if known.rank() > own.rank() && kept.as_ref().is_none_or(|kept| kept.rank() < known.rank())
-        {
-            *kept = Some(known.clone());
-            self.brought.notify_one();
-        }
-    }
-
-    /// What a cluster like `own` has forgotten.
-    pub(crate) fn beside(&self, own: &v1::Topology) -> Option<v1::Topology> {
-        self.lock().as_ref().filter(|kept| kept.rank() > own.rank()).cloned()
-    }
-
-    /// Sentinels that know that they have forgotten something decide nothing that costs data if it is wrong, and accept
-    /// nothing that the nodes would not follow and a recovery would take back.
-    pub(crate) fn forbids(&self, command: &Command, own: &v1::Topology) -> bool {
-        let is_grave = match command {
-            Command::GoOnAlone(_)
-            | Command::AddReserve(_)
-            | Command::DropReserve(_)
-            | Command::TakePlace(_)
-            | Command::GiveUpPlace(_)
-            | Command::ReturnPlace(_)
-            | Command::ReplaceReplica(_)
-            | Command::RecoverShard(_)
-            | Command::RefoundShard(_)
-            | Command::RemoveNode(_)
-            | Command::SetSettings(_)
-            | Command::SetPlan(_) => true,
-            // A node that restarts says so itself, and goes in any case.
-            Command::SetDuty(change) => {
-                change.incarnation == 0 && change.duty() != v1::NodeDuty::Serves
-            }
-            // It may get the id of a forgotten one.
-            Command::RegisterNode(register) => register
-                .node
-                .as_ref()
-                .is_some_and(|new| own.nodes.iter().all(|it| it.instance != new.instance)),
-            Command::Reshard(change) => matches!(change.step, Some(ReshardStep::Begin(_))),
-            // The other copy may get its vote for that.
-            Command::ReleaseReplica(release) => {
-                own.shards.iter().any(|it| it.id == release.shard && places(it).count() == 1)
-            }
-            // What is only noted, what ends a change that is under way, and what a recovery keeps.
-            Command::Found(_)
-            | Command::LeaderIs(_)
-            | Command::CreateShards(_)
-            | Command::PrimaryIs(_)
-            | Command::SetHealth(_)
-            | Command::SetClock(_)
-            | Command::SetLevel(_)
-            | Command::RegisterProxy(_)
-            | Command::RetireProxy(_)
-            | Command::PromoteReplica(_)
-            | Command::RecordFailover(_)
-            | Command::AmendFailover(_)
-            | Command::RecordEvent(_)
-            | Command::ChangeUsers(_)
-            | Command::ChangeAccess(_)
-            | Command::Backup(_)
-            | Command::Recall(_) => false,
-        };
-        is_grave && self.beside(own).is_some()
-    }
-
-    pub(crate) fn forget(&self) {
-        *self.lock() = None;
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Option<v1::Topology>> {
-        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -249,6 +162,7 @@ impl Inquiry {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::server::reminder::Reminder;
 
     #[test]
     fn one_node_alone_does_not_change_the_sentinels_mind() {

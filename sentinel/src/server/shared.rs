@@ -17,7 +17,7 @@ use super::certificates;
 use super::heartbeats::Sight;
 use super::orders::{Addressee, Orders};
 use super::raft::handle::MetadataGroup;
-use super::recall::Reminder;
+use super::reminder::Reminder;
 use crate::config::Config;
 use crate::control::observer::{Input, Observer, ObserverConfig};
 use crate::effect::{Delivery, Effect, NodeOrder};

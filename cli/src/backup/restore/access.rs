@@ -1,7 +1,7 @@
 //! Brings back who gets in: users, groups, credentials and operators. What the cluster has under other names stays, and so does
 //! the password of its own URI. Each step may be repeated.
 
-use super::configuration::Report;
+use super::report::Report;
 use crate::cluster::ClusterArgs;
 use crate::cluster::present_spec;
 use holdfast_platform::clock;

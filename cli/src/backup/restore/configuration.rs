@@ -3,6 +3,7 @@
 //! Only a new cluster gets them unasked. One that is in use has passwords and rules that are later than any backup's.
 
 use super::access;
+use super::report::Report;
 use crate::backup::source::Source;
 use crate::backup::state::State;
 use crate::cluster::present_spec;
@@ -11,11 +12,10 @@ use crate::deployment::certificates::SERVER_CERT;
 use crate::deployment::client_ca;
 use crate::operator::colocation;
 use crate::operator::shard::Voice;
-use crate::output::say;
 use anyhow::{Context, ensure};
 use holdfast_proto::v1::Configuration;
 use holdfast_proto::{parameters, placement};
-use holdfast_sentinel::metadata::state::date_and_time;
+use holdfast_sentinel::time::date_and_time;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 use tempfile::NamedTempFile;
@@ -32,52 +32,6 @@ pub(super) enum Scope {
     /// If the cluster has not made the backup itself, and nobody has given it users.
     IfNew,
     Always,
-}
-
-/// What came back and what did not, for people.
-#[derive(Default, serde::Serialize)]
-pub(super) struct Report {
-    /// When the configuration was so; Unix time in ms.
-    at_ms: Option<u64>,
-    pub(super) restored: Vec<String>,
-    /// Each with the reason.
-    pub(super) not_restored: Vec<String>,
-    /// Some of that was wanted, and has failed.
-    failed: bool,
-}
-
-impl Report {
-    /// One part that fails does not keep the others away.
-    pub(super) fn note<T>(
-        &mut self,
-        what: &str,
-        outcome: Result<T, impl Into<anyhow::Error>>,
-    ) -> Option<T> {
-        let error = match outcome {
-            Ok(value) => return Some(value),
-            Err(error) => error.into(),
-        };
-        self.not_restored.push(format!("{what}: {error:#}"));
-        self.failed = true;
-        None
-    }
-
-    pub(super) fn print(&self) {
-        if let Some(at_ms) = self.at_ms {
-            say!("restored, as of {} UTC:", date_and_time(at_ms));
-            self.restored.iter().for_each(|line| say!("  {line}"));
-        }
-        self.not_restored.iter().for_each(|line| say!("not restored: {line}"));
-    }
-
-    pub(super) fn check(&self) -> anyhow::Result<()> {
-        ensure!(
-            !self.failed,
-            "a part of the configuration is not restored; the same command with --config-only tries that again: {}",
-            self.not_restored.join("; ")
-        );
-        Ok(())
-    }
 }
 
 /// The configuration that a restore is to bring back, if any.

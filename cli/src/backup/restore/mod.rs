@@ -2,6 +2,7 @@
 
 mod access;
 mod configuration;
+mod report;
 
 use super::create;
 use super::download;

@@ -10,8 +10,8 @@ use holdfast_platform::text_file;
 use holdfast_proto::sentinel_client::ClientError;
 use holdfast_proto::v1::PasswordRotation;
 use holdfast_proto::v1::access_change::Step;
-use holdfast_sentinel::metadata::state::date_and_time;
 use holdfast_sentinel::reports;
+use holdfast_sentinel::time::date_and_time;
 use std::path::PathBuf;
 
 #[derive(clap::Subcommand)]

@@ -10,8 +10,8 @@ use holdfast_proto::sentinel_client::SentinelClient;
 use holdfast_proto::v1::Operator;
 use holdfast_proto::v1::access_change::Step;
 use holdfast_sentinel::metadata::access::{role, role_name};
-use holdfast_sentinel::metadata::state::date_and_time;
 use holdfast_sentinel::reports;
+use holdfast_sentinel::time::date_and_time;
 
 #[derive(clap::Subcommand)]
 pub(crate) enum OperatorsCommand {

@@ -4,7 +4,7 @@ use crate::cluster::ClusterArgs;
 use crate::cluster::present_spec;
 use crate::output::say;
 use holdfast_proto::acl::User;
-use holdfast_sentinel::metadata::access::{delete_user, permit};
+use holdfast_sentinel::metadata::users::{delete_user, permit};
 use holdfast_sentinel::{input, reports};
 
 #[derive(clap::Subcommand)]

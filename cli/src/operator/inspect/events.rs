@@ -2,8 +2,8 @@
 
 use crate::cluster::ClusterArgs;
 use crate::output::say;
-use holdfast_sentinel::metadata::state::date_and_time;
 use holdfast_sentinel::reports;
+use holdfast_sentinel::time::date_and_time;
 
 #[derive(clap::Args)]
 pub(crate) struct EventsArgs {

@@ -4,9 +4,9 @@ use crate::client::Uri;
 use crate::cluster::{ClusterArgs, ClusterFile};
 use crate::output::say;
 use holdfast_platform::clock;
-use holdfast_sentinel::metadata::state::date_and_time;
 use holdfast_sentinel::reports;
 use holdfast_sentinel::reports::condition::examine;
+use holdfast_sentinel::time::date_and_time;
 use std::fmt::Write as _;
 use std::path::Path;
 

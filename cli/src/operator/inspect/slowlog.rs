@@ -4,8 +4,8 @@ use crate::cluster::ClusterArgs;
 use crate::output::say;
 use anyhow::bail;
 use holdfast_proto::resp::reply::Value;
-use holdfast_sentinel::metadata::state::date_and_time;
 use holdfast_sentinel::reports;
+use holdfast_sentinel::time::date_and_time;
 
 #[derive(clap::Subcommand)]
 pub(crate) enum SlowlogCommand {

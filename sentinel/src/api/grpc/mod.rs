@@ -877,7 +877,7 @@ fn refusal(rejection: &Rejection) -> Status {
             Status::permission_denied(text)
         }
         Rejection::Invalid(_) => Status::invalid_argument(text),
-        Rejection::SpecTooLong { .. } | Rejection::TooMany(_) => Status::resource_exhausted(text),
+        Rejection::SpecTooLong { .. } | Rejection::TooMany(..) => Status::resource_exhausted(text),
         Rejection::StaleEpoch { .. }
         | Rejection::StaleTerm { .. }
         | Rejection::StaleIncarnation { .. }

@@ -14,17 +14,18 @@ use holdfast_platform::{clock, random};
 use holdfast_proto::acl;
 use holdfast_proto::networks::Networks;
 use holdfast_proto::placement;
-use holdfast_proto::sentinel_client::SentinelClient;
 use holdfast_proto::v1::access_change::Step;
 use holdfast_proto::v1::{Credential, GroupChange, Operator, PasswordRotation};
 use serde::Deserialize;
 use serde_json::json as object;
 
 use super::Desk;
-use super::admission::Caller;
-use super::answer::{Answer, Body, Problem, json};
-use super::{backups, errands, jobs, reads, resharding, resizing};
-use crate::metadata::access::{self, permit, role};
+use super::admission::{Caller, acting};
+use super::answer::{Answer, Body, Problem, done, json};
+use super::query::is_forced;
+use super::{backups, errands, jobs, resharding, resizing};
+use crate::metadata::access::role;
+use crate::metadata::users::{self, permit};
 use crate::schedule::dry_run;
 use crate::{input, reports};
 
@@ -55,19 +56,6 @@ pub(super) fn for_cluster_admins() -> Router<Arc<Desk>> {
         .route("/reshardings", post(resharding::begin))
         .route("/operators", post(create_operator))
         .route("/operators/{name}", delete(delete_operator))
-}
-
-pub(super) fn acting(desk: &Desk, caller: &Caller) -> SentinelClient {
-    desk.sentinels.acting_for(&caller.name)
-}
-
-/// `?force=1`: the operator has read the warning that came with status 428.
-pub(super) fn is_forced(query: Option<&str>) -> Result<bool, Problem> {
-    Ok(reads::number(query, "force")? == Some(1))
-}
-
-pub(super) fn done() -> Answer {
-    Ok(StatusCode::NO_CONTENT.into_response())
 }
 
 #[derive(Deserialize)]
@@ -200,7 +188,7 @@ async fn set_user(
     Path(name): Path<String>,
     Body(Rules { rules, enabled, new }): Body<Rules>,
 ) -> Answer {
-    let spec = reads::spec(&desk);
+    let spec = desk.spec();
     if new || !input::is_user(&spec, &name) {
         input::check_new_user(&spec, &name).map_err(Problem::bad)?;
     }
@@ -214,7 +202,7 @@ async fn delete_user(
     Extension(caller): Extension<Caller>,
     Path(name): Path<String>,
 ) -> Answer {
-    let change = access::delete_user(&reads::spec(&desk), &name).map_err(Problem::bad)?;
+    let change = users::delete_user(&desk.spec(), &name).map_err(Problem::bad)?;
     acting(&desk, &caller).change_users(vec![change]).await?;
     done()
 }
@@ -261,8 +249,8 @@ async fn create_credential(
     Extension(caller): Extension<Caller>,
     Body(NewCredential { name, user, hours }): Body<NewCredential>,
 ) -> Answer {
-    let user = input::credential_user(&reads::spec(&desk), &name, user.as_deref())
-        .map_err(Problem::bad)?;
+    let user =
+        input::credential_user(&desk.spec(), &name, user.as_deref()).map_err(Problem::bad)?;
     let password = secret();
     let credential = Credential {
         name: name.clone(),
@@ -302,7 +290,7 @@ async fn change_group(
     Path(name): Path<String>,
     Body(Group { rules, add, remove, new }): Body<Group>,
 ) -> Answer {
-    let spec = reads::spec(&desk);
+    let spec = desk.spec();
     let [add, remove] = [add, remove].map(|typed| input::user_names(&spec, &typed));
     let change = GroupChange { name, rules, add, remove, is_new: new };
     acting(&desk, &caller).change_access(Step::ChangeGroup(change)).await?;

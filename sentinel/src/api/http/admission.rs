@@ -16,6 +16,7 @@ use serde_json::json;
 use super::Desk;
 use super::answer::{Body, Problem, json};
 use crate::metadata::access::role_name;
+use holdfast_proto::sentinel_client::SentinelClient;
 
 /// Who made a request.
 #[derive(Clone)]
@@ -147,6 +148,10 @@ fn with_cookie(desk: &Desk, value: &str, seconds: u32, mut answer: Response) -> 
         answer.headers_mut().insert(header::SET_COOKIE, cookie);
     }
     answer
+}
+
+pub(super) fn acting(desk: &Desk, caller: &Caller) -> SentinelClient {
+    desk.sentinels.acting_for(&caller.name)
 }
 
 #[cfg(test)]

@@ -20,6 +20,10 @@ const BODY_BYTES_MAX: usize = 256 * 1024;
 /// Who promises a body has to send it.
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 
+pub(super) fn done() -> Answer {
+    Ok(StatusCode::NO_CONTENT.into_response())
+}
+
 /// Why something is not done; the text is for people.
 #[derive(Debug)]
 pub(super) struct Problem(pub(super) StatusCode, pub(super) String);

@@ -20,9 +20,9 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Response, Status};
 
 use super::Desk;
-use super::actions::is_forced;
 use super::admission::Caller;
 use super::answer::{Answer, Body, Problem, json};
+use super::query::is_forced;
 use crate::reports;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);

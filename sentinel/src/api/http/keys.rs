@@ -8,7 +8,7 @@ use holdfast_proto::resp::reply::Value;
 use serde_json::json as object;
 
 use super::answer::{Answer, Problem, json};
-use super::reads::{number, parameter, spec};
+use super::query::{number, parameter};
 use super::{Desk, errands};
 use crate::reports::keys;
 
@@ -22,7 +22,7 @@ const SHOWN: usize = 20;
 /// `?key=K&database=N`: the slot that proxies send this key to, and whether a co-location rule decides that.
 pub(super) async fn slot(State(desk): State<Arc<Desk>>, RawQuery(query): RawQuery) -> Answer {
     let key = parameter(query.as_deref(), "key").ok_or_else(|| Problem::bad("key is missing"))?;
-    let (key, spec) = (keys::parse(&key), spec(&desk));
+    let (key, spec) = (keys::parse(&key), desk.spec());
     let database = u16::try_from(number(query.as_deref(), "database")?.unwrap_or(0)).ok();
     let database = database.filter(|database| u32::from(*database) < spec.databases);
     let database = database.ok_or_else(|| Problem::bad("there is no such database"))?;

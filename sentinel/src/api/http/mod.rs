@@ -14,6 +14,7 @@ mod figures;
 mod files;
 mod jobs;
 mod keys;
+mod query;
 mod reads;
 mod resharding;
 mod resizing;
@@ -31,7 +32,7 @@ use holdfast_platform::mtls::{Mtls, Role, grpc};
 use holdfast_platform::tls::{TlsFiles, TlsSettings};
 use holdfast_proto::internal;
 use holdfast_proto::sentinel_client::SentinelClient;
-use holdfast_proto::v1::{AccessReply, OperatorRole, StatusReply, Topology};
+use holdfast_proto::v1::{AccessReply, ClusterSpec, OperatorRole, StatusReply, Topology};
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::history::History;
@@ -67,6 +68,11 @@ pub(crate) struct Desk {
 }
 
 impl Desk {
+    /// As this sentinel has it, which is the newest but for some milliseconds.
+    fn spec(&self) -> ClusterSpec {
+        self.group.published().topology.spec.clone().unwrap_or_default()
+    }
+
     /// The leader's status, once this sentinel knows all that is in it.
     async fn catch_up(&self) -> Result<StatusReply, Problem> {
         let status = self.sentinels.status().await?;

@@ -1,6 +1,6 @@
 //! What operators read.
 
-use std::borrow::Cow;
+use super::query::number;
 use std::sync::Arc;
 
 use axum::extract::{RawQuery, State};
@@ -9,7 +9,7 @@ use axum::{Extension, Router};
 use holdfast_platform::clock;
 use holdfast_proto::resp::reply::Value;
 use holdfast_proto::slot::SLOT_COUNT;
-use holdfast_proto::v1::{ClusterSpec, OperatorRole, StatusReply, Topology};
+use holdfast_proto::v1::{OperatorRole, StatusReply, Topology};
 use serde_json::json as object;
 
 use super::Desk;
@@ -78,11 +78,6 @@ async fn whole_status(desk: &Desk) -> Result<(StatusReply, Topology), Problem> {
     Ok((status, topology.ok_or_else(missing)?))
 }
 
-/// As this sentinel has it, which is the newest but for some milliseconds.
-pub(super) fn spec(desk: &Desk) -> ClusterSpec {
-    desk.group.published().topology.spec.clone().unwrap_or_default()
-}
-
 /// `?after=ID&last=N`: of this sentinel's own history, so also without the others.
 async fn events(State(desk): State<Arc<Desk>>, RawQuery(query): RawQuery) -> Answer {
     let Published { metadata, topology, .. } = desk.group.published();
@@ -133,11 +128,11 @@ async fn slowlog(
 }
 
 async fn parameters(State(desk): State<Arc<Desk>>) -> Answer {
-    Ok(json(&reports::parameters(&spec(&desk))))
+    Ok(json(&reports::parameters(&desk.spec())))
 }
 
 async fn users(State(desk): State<Arc<Desk>>) -> Answer {
-    Ok(json(&reports::users(&spec(&desk))))
+    Ok(json(&reports::users(&desk.spec())))
 }
 
 async fn groups(State(desk): State<Arc<Desk>>) -> Answer {
@@ -149,7 +144,7 @@ async fn operators(State(desk): State<Arc<Desk>>) -> Answer {
 }
 
 async fn credentials(State(desk): State<Arc<Desk>>) -> Answer {
-    Ok(json(&reports::credentials(&desk.access().await?, &spec(&desk))))
+    Ok(json(&reports::credentials(&desk.access().await?, &desk.spec())))
 }
 
 /// How clients connect. The password of `default` opens everything, so it is only shown to those who may change users
@@ -161,16 +156,4 @@ async fn connection(State(desk): State<Arc<Desk>>, Extension(caller): Extension<
         .filter(|password| password.is_empty() || caller.may(OperatorRole::DbaOperator));
     let uris: Vec<String> = reports::uris(&topology, "default", password);
     Ok(json(&object!({ "uris": uris })))
-}
-
-/// A text in the query, decoded.
-pub(super) fn parameter<'a>(query: Option<&'a str>, name: &str) -> Option<Cow<'a, str>> {
-    let pairs = form_urlencoded::parse(query.unwrap_or_default().as_bytes());
-    pairs.filter(|(known, _)| known == name).map(|(_, value)| value).last()
-}
-
-/// A number in the query.
-pub(super) fn number(query: Option<&str>, name: &str) -> Result<Option<u64>, Problem> {
-    let wrong = |_| Problem::bad(format!("{name} must be a number"));
-    parameter(query, name).map(|value| value.parse().map_err(wrong)).transpose()
 }

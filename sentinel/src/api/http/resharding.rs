@@ -10,8 +10,9 @@ use holdfast_proto::v1::{ReshardRequest, ShardList, SlotTransfer};
 use serde::Deserialize;
 
 use super::Desk;
-use super::actions::{acting, done};
 use super::admission::Caller;
+use super::admission::acting;
+use super::answer::done;
 use super::answer::{Answer, Body};
 use super::resizing::outcome;
 use crate::reports::jobs;

@@ -7,7 +7,8 @@
 use holdfast_proto::v1;
 use holdfast_proto::v1::reshard_request::Order;
 
-use super::plan::{self, UNEVEN_PERCENT};
+use super::plan;
+use super::weights::UNEVEN_PERCENT;
 use super::weights::{self, Weights};
 use crate::health::view::ClusterView;
 use crate::metadata::resharding::BeginResharding;

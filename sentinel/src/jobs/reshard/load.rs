@@ -7,8 +7,8 @@ use holdfast_proto::ids::ShardId;
 use holdfast_proto::migration::SlotSet;
 use holdfast_proto::v1;
 
-use super::plan::{EVEN_PERCENT, Moves, UNEVEN_PERCENT};
 use super::weights::Weights;
+use super::weights::{EVEN_PERCENT, Moves, UNEVEN_PERCENT};
 
 /// Of one plan: each may become a range of its own in every map.
 const SLOTS_MAX: usize = 512;

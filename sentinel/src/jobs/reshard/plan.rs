@@ -9,7 +9,7 @@ use holdfast_proto::slot::{SLOT_COUNT, Slot};
 use holdfast_proto::v1;
 use holdfast_proto::v1::reshard_request::Order;
 
-use super::weights::{Weights, is_full_cache};
+use super::weights::{EVEN_PERCENT, Moves, Weights, is_full_cache};
 use super::{load, rules};
 use crate::health::verdict::Verdict;
 use crate::health::view::ClusterView;
@@ -18,13 +18,6 @@ use crate::metadata::resharding::{BeginResharding, ReshardStep, last_shard_id};
 use crate::schedule::placement::{Site, place_beside};
 
 const SHARDS_MAX: usize = 64;
-/// Shards that are no further from the mean, in percent, are even enough.
-pub(super) const EVEN_PERCENT: i64 = 5;
-/// An automatic rebalance begins when one is so far from it, and by so many bytes; and not soon after the last.
-pub(super) const UNEVEN_PERCENT: u64 = 20;
-
-/// Slots, each with its source and target.
-pub(super) type Moves = BTreeMap<Slot, (ShardId, ShardId)>;
 
 /// What is to be recorded for an order about the resharding under way; `None`: it asks for a new one.
 pub fn steering(order: &Order) -> Option<ReshardStep> {

@@ -17,6 +17,14 @@ use crate::effect::NodeOrder;
 use crate::health::view::ClusterView;
 use crate::schedule::allocator::{lacks_room, size, would_burst};
 
+/// Shards that are no further from the mean, in percent, are even enough.
+pub(super) const EVEN_PERCENT: i64 = 5;
+/// An automatic rebalance begins when one is so far from it, and by so many bytes; and not soon after the last.
+pub(super) const UNEVEN_PERCENT: u64 = 20;
+
+/// Slots, each with its source and target.
+pub(super) type Moves = BTreeMap<Slot, (ShardId, ShardId)>;
+
 /// Of one move, unless it is a single slot. Its keys are installed, and dropped, in one go: some milliseconds.
 pub(super) const MOVE_SLOTS_MAX: u32 = 1024;
 const MOVE_KEYS_MAX: u64 = 4096;
