@@ -82,9 +82,6 @@ pub struct ReplicaConfig {
     /// A leader whose oldest log write has been outstanding for this long hands leadership over;
     /// default 1 s.
     pub disk_stall: Duration,
-    /// Election priority; 0, and -1 for a witness. Never raise it: a replica with a higher priority
-    /// that cannot campaign blocks others with equal logs.
-    pub priority: i64,
     /// The monotonic clock at start. For lease + drift margin from here no vote is granted: the
     /// previous incarnation may have confirmed a lease just before it died.
     pub start: Duration,
@@ -123,7 +120,6 @@ impl ReplicaConfig {
             transfer_timeout: Duration::from_millis(500),
             snapshot_retry: Duration::from_secs(10),
             disk_stall: Duration::from_secs(1),
-            priority: 0,
             start,
             seed,
         }
@@ -175,7 +171,7 @@ impl ReplicaConfig {
             // replays what little is missing.
             skip_bcast_commit: true,
             batch_append: true,
-            priority: self.priority,
+            priority: 0,
             max_uncommitted_size: self.max_uncommitted_size,
             max_committed_size_per_ready: self.max_committed_size_per_ready,
         }

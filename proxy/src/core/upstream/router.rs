@@ -262,7 +262,7 @@ impl Router {
 fn data_replicas(info: &v1::ShardInfo) -> Vec<NodeId> {
     info.replicas
         .iter()
-        .filter(|replica| ![ReplicaRole::Witness, ReplicaRole::Reserve].contains(&replica.role()))
+        .filter(|replica| replica.role() != ReplicaRole::Reserve)
         .map(|replica| NodeId(replica.node))
         .collect()
 }
