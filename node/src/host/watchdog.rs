@@ -121,8 +121,13 @@ async fn run(node: Arc<NodeShared>, mut beats: Beats) {
             shared.age_status();
             let marker = &shared.marker;
             let thread = shared.execution.thread.load(Ordering::Relaxed);
-            let Some(used) = processor_time(thread) else { continue };
             let loads = shared.progress.loads.load(Ordering::Relaxed);
+            if !loads && shared.execution.is_idle.load(Ordering::Relaxed) {
+                shared.progress.load_hangs.store(false, Ordering::Relaxed);
+                watchdog.0.remove(&shared.shard);
+                continue;
+            }
+            let Some(used) = processor_time(thread) else { continue };
             let hangs = loads && watchdog.load_hangs(shared.shard, used);
             shared.progress.load_hangs.store(hangs, Ordering::Relaxed);
             if loads {

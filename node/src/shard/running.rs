@@ -118,6 +118,7 @@ impl Turn for Running {
 
     fn turn(&mut self, inputs: &mut Vec<ToExecutor>) -> bool {
         let executor = &mut self.executor;
+        executor.shared.execution.is_idle.store(false, Ordering::Relaxed);
         if !executor.stopped {
             executor.turn(inputs, &mut self.next_duty);
             self.deadline = executor.deadline(self.next_duty);
@@ -125,6 +126,7 @@ impl Turn for Running {
         if executor.stopped {
             executor.checkpoint.abort(&mut executor.engine);
         }
+        executor.shared.execution.is_idle.store(!executor.stopped, Ordering::Relaxed);
         executor.stopped
     }
 
@@ -142,6 +144,7 @@ impl Turn for Running {
     fn cheap_turn(&mut self, inputs: &mut Vec<ToExecutor>) -> bool {
         let executor = &mut self.executor;
         let own_thread = executor.shared.execution.thread.swap(this_thread(), Ordering::Relaxed);
+        executor.shared.execution.is_idle.store(false, Ordering::Relaxed);
         executor.blame_panics();
         if catch_unwind(AssertUnwindSafe(|| executor.execute_cheap(inputs))).is_err() {
             executor.stopped = true;
@@ -156,6 +159,7 @@ impl Turn for Running {
             && !executor.reads.wait_for_room()
             && !executor.engine.is_stale();
         self.deadline = self.deadline.min(if is_done { self.next_duty } else { now });
+        executor.shared.execution.is_idle.store(true, Ordering::Relaxed);
         false
     }
 

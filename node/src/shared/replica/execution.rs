@@ -5,13 +5,15 @@ use holdfast_engine::BusyScript;
 use holdfast_memory::pool::Expected;
 use holdfast_memory::transient::Gauge;
 use holdfast_proto::ids::WorkerId;
-use std::sync::atomic::{AtomicU32, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
 use std::sync::{Arc, Mutex};
 
 #[derive(Default)]
 pub(crate) struct Execution {
     /// How the kernel calls the thread that it runs on now.
     pub(crate) thread: AtomicU32,
+    /// It is between two turns, so the watchdog need not ask the kernel about its thread.
+    pub(crate) is_idle: AtomicBool,
     pub(crate) attempt: Arc<Attempt>,
     /// The script that the executor runs, which may be ended from outside.
     pub(crate) script: Arc<BusyScript>,
