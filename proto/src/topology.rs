@@ -3,7 +3,7 @@
 //! While the sentinels keep their data, the version says it. Sentinels that have lost some (an old copy of their folders,
 //! empty ones, members that were given up and have come back) count the same versions again, with other content.
 
-use crate::ids::NodeId;
+use crate::ids::{NodeId, ShardId};
 use crate::v1;
 
 /// What a version leaps by when an operator founds the sentinels' group anew; so many changes are never made.
@@ -56,6 +56,11 @@ impl v1::Topology {
     /// Whether this node can archive logs and make backups.
     pub fn stores_backups(&self, node: NodeId) -> bool {
         self.nodes.iter().any(|it| it.id() == node && it.stores_backups)
+    }
+
+    /// In logarithmic time: sentinels ask for every shard in each step.
+    pub fn shard(&self, id: ShardId) -> Option<&v1::ShardInfo> {
+        Some(&self.shards[self.shards.binary_search_by_key(&id.0, |shard| shard.id).ok()?])
     }
 
     /// Whether any node can.

@@ -57,6 +57,7 @@ pub struct NodeView {
     pub persistence: v1::PersistenceMode,
     /// The highest behaviour level that it knows.
     pub level: u32,
+    /// By ascending shard.
     pub replicas: Vec<v1::ReplicaStatus>,
     /// It takes orders from sentinels at other addresses.
     pub follows_others: bool,
@@ -214,7 +215,7 @@ impl NodeView {
     fn note_slots(&mut self, former: Option<&Self>, topology: &v1::Topology) {
         for status in self.replicas.iter_mut().filter(|s| s.serving && topology.slot_move.is_none())
         {
-            let Some(shard) = topology.shards.iter().find(|shard| shard.id == status.shard) else {
+            let Some(shard) = topology.shard(status.shard()) else {
                 continue;
             };
             if status.in_move {
@@ -299,6 +300,7 @@ impl ClusterView {
             outdated: BTreeMap::new(),
             unsettled: BTreeMap::new(),
         };
+        view.replicas.sort_by_key(|status| status.shard);
         let others = self.nodes.iter().filter(|(id, _)| id.0 != reply.node);
         let primaries = others.flat_map(|(_, node)| &node.replicas).filter(|it| it.serving);
         let committed = primaries.map(|it| ((it.shard, it.term), it.commit_index)).collect();
@@ -324,7 +326,7 @@ impl ClusterView {
     }
 
     pub fn shard(&self, id: ShardId) -> Option<&v1::ShardInfo> {
-        self.topology.shards.iter().find(|s| s.id() == id)
+        self.topology.shard(id)
     }
 
     pub fn node(&self, id: NodeId) -> Option<&v1::NodeInfo> {
@@ -436,7 +438,8 @@ impl ClusterView {
         raft_id: RaftId,
     ) -> Option<&v1::ReplicaStatus> {
         let replicas = &self.nodes.get(&node)?.replicas;
-        replicas.iter().find(|r| r.shard() == shard && r.raft_id() == raft_id)
+        let from = replicas.partition_point(|r| r.shard < shard.0);
+        replicas[from..].iter().take_while(|r| r.shard == shard.0).find(|r| r.raft_id == raft_id.0)
     }
 
     pub fn status_of(
