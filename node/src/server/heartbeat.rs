@@ -110,7 +110,7 @@ async fn answer(
     let mut out = BytesMut::new();
     // Until the first request has proved who asks.
     let mut stranger = Some(stranger);
-    let mut missed = Missed::default();
+    let (mut missed, mut told) = (Missed::default(), Told::default());
     loop {
         let request = match &stranger {
             Some(place) => {
@@ -140,10 +140,31 @@ async fn answer(
             !request.api_addr.is_empty() && follows_others(&topology.borrow(), is_sender);
         reply.misses_topology =
             missed.is_long(Instant::now(), request.topology_version, topology.borrow().version);
+        if request.takes_changes {
+            told.leave_out_known(&mut reply);
+        }
         out.clear();
         out.extend_from_slice(&(reply.encoded_len() as u32).to_le_bytes());
         reply.encode(&mut out).expect("a BytesMut grows");
         stream.send(&out).await?;
+    }
+}
+
+/// The statuses that a connection has carried. Those of idle replicas stay the same.
+#[derive(Default)]
+struct Told(Vec<v1::ReplicaStatus>);
+
+impl Told {
+    fn leave_out_known(&mut self, reply: &mut v1::HeartbeatReply) {
+        let name = |status: &v1::ReplicaStatus| (status.shard, status.raft_id);
+        let before = std::mem::replace(&mut self.0, std::mem::take(&mut reply.replicas));
+        reply.only_changes =
+            !before.is_empty() && before.iter().map(name).eq(self.0.iter().map(name));
+        let is_news = |(at, status): &(usize, &v1::ReplicaStatus)| {
+            !reply.only_changes || before[*at] != **status
+        };
+        reply.replicas =
+            self.0.iter().enumerate().filter(is_news).map(|(_, it)| it.clone()).collect();
     }
 }
 
@@ -194,6 +215,7 @@ pub(crate) fn reply(node: &NodeShared, impaired: bool, sequence: u64) -> v1::Hea
         links: Some(node.links.count_heard(clock::monotonic()) as u32),
         follows_others: false,
         misses_topology: false,
+        only_changes: false,
         persistence: if goes_by_it { mode.into() } else { 0 },
         tls: node.mtls.expiry_s().map(|expiry_s| v1::InternalTls { expiry_s, required }),
     }
@@ -202,6 +224,31 @@ pub(crate) fn reply(node: &NodeShared, impaired: bool, sequence: u64) -> v1::Hea
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_status_is_told_again_when_it_changes_and_all_are_when_the_replicas_do() {
+        let mut told = Told::default();
+        let mut tell = |replicas: &[(u32, u64, u64)]| {
+            let status = |&(shard, raft_id, term)| v1::ReplicaStatus {
+                shard,
+                raft_id,
+                term,
+                ..Default::default()
+            };
+            let mut reply = v1::HeartbeatReply {
+                replicas: replicas.iter().map(status).collect(),
+                ..Default::default()
+            };
+            told.leave_out_known(&mut reply);
+            (reply.only_changes, reply.replicas.iter().map(|it| it.shard).collect::<Vec<_>>())
+        };
+        assert_eq!(tell(&[]), (false, vec![]));
+        assert_eq!(tell(&[(1, 1, 5), (2, 2, 5)]), (false, vec![1, 2]));
+        assert_eq!(tell(&[(1, 1, 5), (2, 2, 5)]), (true, vec![]));
+        assert_eq!(tell(&[(1, 1, 5), (2, 2, 6)]), (true, vec![2]));
+        assert_eq!(tell(&[(1, 3, 5), (2, 2, 6)]), (false, vec![1, 2]));
+        assert_eq!(tell(&[(1, 3, 5)]), (false, vec![1]));
+    }
 
     #[test]
     fn a_topology_is_missed_when_it_stays_away_not_when_others_follow_it() {

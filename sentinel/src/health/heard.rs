@@ -10,9 +10,6 @@ use super::clocks::ClusterTime;
 use super::detector::{Change, Detector, HEARTBEAT_INTERVAL, Input, Opinion};
 use crate::time::Now;
 
-/// The part of a replica's status whose change cannot wait: id, role, term, leader, serving.
-type Essence = (u64, i32, u64, u64, bool);
-
 /// For so long nothing has been written or has changed when the cluster is taken to be at rest.
 const AT_REST_AFTER: Duration = Duration::from_secs(10);
 
@@ -20,10 +17,10 @@ const AT_REST_AFTER: Duration = Duration::from_secs(10);
 #[derive(Debug, Default)]
 pub struct Heard {
     detector: Detector,
+    /// The answers since the last look, without their statuses.
     fresh: BTreeMap<NodeId, (Duration, v1::HeartbeatReply)>,
-    last: BTreeMap<NodeId, Vec<Essence>>,
-    /// The sum of the last indexes of each node's logs.
-    written: BTreeMap<NodeId, u64>,
+    /// Of each node's replicas, with the changes that later answers have brought.
+    statuses: BTreeMap<NodeId, BTreeMap<(u32, u64), v1::ReplicaStatus>>,
     /// When something last happened.
     stirred: Duration,
     changes: Vec<Change>,
@@ -48,6 +45,8 @@ impl Heard {
         sentinels: usize,
     ) {
         self.time.expect(sentinels, nodes.len());
+        let nodes: Vec<_> = nodes.collect();
+        self.statuses.retain(|node, _| nodes.contains(node) || self.fresh.contains_key(node));
         self.detector.watch(now, nodes);
     }
 
@@ -58,25 +57,31 @@ impl Heard {
         self.changes.len() > before
     }
 
-    pub fn reply(&mut self, now: Duration, reply: v1::HeartbeatReply) -> bool {
-        let (node, incarnation) = (reply.node, reply.incarnation);
-        let changed = self.input(now, NodeId(node), Input::Replied { incarnation });
-        self.time.hear_node(now, NodeId(node), reply.unix_us);
-        let essence =
-            |r: &v1::ReplicaStatus| (r.raft_id, r.role, r.term, r.leader_raft_id, r.serving);
-        let essence: Vec<Essence> = reply.replicas.iter().map(essence).collect();
-        let written = reply.replicas.iter().fold(0, |sum, r| r.last_index.wrapping_add(sum));
-        let has_written = self.written.insert(NodeId(node), written) != Some(written);
-        let is_unwell = reply.impaired || reply.replicas.iter().any(|r| r.leader_raft_id == 0);
-        self.fresh.insert(NodeId(node), (now, reply));
-        let same = self.last.get(&NodeId(node)) == Some(&essence);
-        if changed || !same || has_written || is_unwell {
+    pub fn reply(&mut self, now: Duration, mut reply: v1::HeartbeatReply) -> bool {
+        let (node, incarnation) = (NodeId(reply.node), reply.incarnation);
+        let mut is_urgent = self.input(now, node, Input::Replied { incarnation });
+        self.time.hear_node(now, node, reply.unix_us);
+        let known = self.statuses.entry(node).or_default();
+        let mut replaced = if reply.only_changes { BTreeMap::new() } else { std::mem::take(known) };
+        let mut has_written = false;
+        for status in std::mem::take(&mut reply.replicas) {
+            let name = (status.shard, status.raft_id);
+            let former = known.remove(&name).or_else(|| replaced.remove(&name));
+            is_urgent |= former.as_ref().map(leadership) != Some(leadership(&status));
+            has_written |= former.is_some_and(|former| former.last_index != status.last_index);
+            known.insert(name, status);
+        }
+        // Replicas that the node has no more.
+        is_urgent |= !replaced.is_empty();
+        if is_urgent
+            || has_written
+            || reply.impaired
+            || known.values().any(|it| it.leader_raft_id == 0)
+        {
             self.stirred = now;
         }
-        if !same {
-            self.last.insert(NodeId(node), essence);
-        }
-        changed || !same
+        self.fresh.insert(node, (now, reply));
+        is_urgent
     }
 
     /// Once per [`HEARTBEAT_INTERVAL`]. `late` is by how much the timer missed its time.
@@ -125,6 +130,10 @@ impl Heard {
     }
 
     pub fn take(&mut self, now: Duration) -> Seen {
+        for (node, (_, reply)) in &mut self.fresh {
+            (reply.replicas, reply.only_changes) =
+                (self.statuses[node].values().cloned().collect(), false);
+        }
         Seen {
             fresh: std::mem::take(&mut self.fresh).into_values().collect(),
             changes: std::mem::take(&mut self.changes),
@@ -132,6 +141,11 @@ impl Heard {
             impaired: self.detector.is_impaired(now),
         }
     }
+}
+
+/// The part of a replica's status whose change cannot wait.
+fn leadership(status: &v1::ReplicaStatus) -> (i32, u64, u64, bool) {
+    (status.role, status.term, status.leader_raft_id, status.serving)
 }
 
 #[cfg(test)]
@@ -163,6 +177,40 @@ mod tests {
             !skips
         };
         beats.filter(is_asked).count()
+    }
+
+    #[test]
+    fn changes_add_up_to_all_statuses_and_only_those_of_leadership_are_urgent() {
+        let mut heard = Heard::default();
+        heard.watch(Duration::ZERO, [NODE].into_iter(), 3);
+        let mut hear = |only_changes, replicas: &[(u32, u64, u64)]| {
+            let status = |&(shard, term, keys)| v1::ReplicaStatus {
+                shard,
+                term,
+                keys,
+                ..Default::default()
+            };
+            let replicas = replicas.iter().map(status).collect();
+            let reply = v1::HeartbeatReply {
+                node: NODE.0,
+                incarnation: 1,
+                only_changes,
+                replicas,
+                ..Default::default()
+            };
+            let is_urgent = heard.reply(Duration::ZERO, reply);
+            let (_, reply) = heard.take(Duration::ZERO).fresh.remove(0);
+            (
+                is_urgent,
+                reply.replicas.iter().map(|it| (it.shard, it.term, it.keys)).collect::<Vec<_>>(),
+            )
+        };
+        assert_eq!(hear(false, &[(1, 5, 0), (2, 5, 0)]), (true, vec![(1, 5, 0), (2, 5, 0)]));
+        assert_eq!(hear(true, &[]), (false, vec![(1, 5, 0), (2, 5, 0)]));
+        assert_eq!(hear(true, &[(2, 5, 9)]), (false, vec![(1, 5, 0), (2, 5, 9)]));
+        assert_eq!(hear(true, &[(1, 6, 0)]), (true, vec![(1, 6, 0), (2, 5, 9)]));
+        assert_eq!(hear(false, &[(1, 6, 0), (2, 5, 9)]), (false, vec![(1, 6, 0), (2, 5, 9)]));
+        assert_eq!(hear(false, &[(2, 5, 9)]), (true, vec![(2, 5, 9)]));
     }
 
     #[test]

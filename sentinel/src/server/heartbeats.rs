@@ -215,6 +215,7 @@ async fn converse(
         secret: identity.secret.clone(),
         sentinel: identity.sentinel.0,
         api_addr: identity.api_addr.clone(),
+        takes_changes: true,
         ..Default::default()
     };
     let (mut input, mut output) = (BytesMut::with_capacity(1024), BytesMut::new());
