@@ -31,6 +31,12 @@ id!(
     "n"
 );
 id!(
+    /// One of the caches of an installation; 0 is `default`.
+    InstanceId,
+    u32,
+    "instance "
+);
+id!(
     /// A sentinel, as the configuration of all sentinels numbers it.
     SentinelId,
     u64,
@@ -120,7 +126,9 @@ macro_rules! typed_fields {
 
 typed_fields! {
     NodeInfo { id: NodeId }
-    ShardInfo { id: ShardId, primary_node: NodeId }
+    ShardInfo { id: ShardId, primary_node: NodeId, instance: InstanceId }
+    Instance { id: InstanceId }
+    ClusterSpec { instance: InstanceId }
     ReplicaInfo { raft_id: RaftId, node: NodeId }
     ReplicaStatus { shard: ShardId, raft_id: RaftId, leader_raft_id: RaftId }
     HeartbeatReply { node: NodeId }

@@ -10,7 +10,8 @@ pub const LEVEL_MIN: u16 = 33;
 /// requests themselves, and only the bridge applies them (`platform/src/bridge.rs`).
 pub const EXECUTE_FIRST: u16 = 35;
 
-/// Shards take part in [transactions over shards](crate::transaction), and move keys for [rules](crate::placement).
+/// Shards take part in [transactions over shards](crate::transaction), move keys for [rules](crate::placement), and may
+/// belong to [instances](crate::instance).
 pub const TRANSACTIONS: u16 = 36;
 
 /// For messages about data of a version that this build does not apply.

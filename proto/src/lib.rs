@@ -19,6 +19,7 @@ pub mod frame;
 pub mod glob;
 pub mod ids;
 pub mod inquiry;
+pub mod instance;
 pub mod internal;
 pub mod level;
 pub mod migration;

@@ -17,11 +17,17 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 
-use crate::v1::sentinel_client::SentinelClient as Stub;
 use crate::{stranger, v1};
+use tonic::service::Interceptor;
+use tonic::service::interceptor::InterceptedService;
 
 /// Metadata key of a `FAILED_PRECONDITION` answer: the leader's api address, empty if unknown.
 pub const LEADER_HINT: &str = "holdfast-leader";
+
+/// Metadata key of a request: the name of the instance that it is about, or [`INSTALLATION`]. Without it, `default`.
+pub const INSTANCE_HEADER: &str = "holdfast-instance";
+/// In place of an instance's name: the answer has all instances.
+pub const INSTALLATION: &str = "*";
 
 /// Of one attempt at one sentinel. A sentinel answers in a few milliseconds; its leader needs one
 /// round of fsyncs for a change. A guess with much room.
@@ -61,8 +67,25 @@ pub struct SentinelClient {
     shared: Arc<Shared>,
     /// Whose orders it brings, for the history.
     author: Arc<str>,
+    scope: Scope,
     connector: Arc<dyn Fn(Endpoint) -> Channel + Send + Sync>,
 }
+
+/// Adds the [`INSTANCE_HEADER`] to each request.
+#[derive(Clone, Default)]
+struct Scope(Option<Arc<str>>);
+
+impl Interceptor for Scope {
+    fn call(&mut self, mut request: tonic::Request<()>) -> Result<tonic::Request<()>, Status> {
+        if let Some(name) = &self.0 {
+            let unknown = |_| Status::not_found(format!("there is no instance {name:?}"));
+            request.metadata_mut().insert(INSTANCE_HEADER, name.parse().map_err(unknown)?);
+        }
+        Ok(request)
+    }
+}
+
+type Stub = v1::sentinel_client::SentinelClient<InterceptedService<Channel, Scope>>;
 
 struct Shared {
     cluster_id: Bytes,
@@ -119,7 +142,7 @@ impl SentinelClient {
             state: Mutex::new(state),
         };
         let connector = Arc::new(|endpoint: Endpoint| endpoint.connect_lazy());
-        Self { shared: Arc::new(shared), author: Arc::from(""), connector }
+        Self { shared: Arc::new(shared), author: Arc::from(""), scope: Scope::default(), connector }
     }
 
     /// Has `connector` make the channels of a new client, which otherwise are plain TCP.
@@ -135,6 +158,18 @@ impl SentinelClient {
     #[must_use]
     pub fn acting_for(&self, author: &str) -> Self {
         Self { author: Arc::from(author), ..self.clone() }
+    }
+
+    /// The same client for requests about this instance, which see its view.
+    #[must_use]
+    pub fn for_instance(&self, name: &str) -> Self {
+        Self { scope: Scope(Some(name.into())), ..self.clone() }
+    }
+
+    /// The same client with the topology and status of the whole installation. Its changes are about `default`.
+    #[must_use]
+    pub fn for_installation(&self) -> Self {
+        self.for_instance(INSTALLATION)
     }
 
     fn author(&self) -> String {
@@ -243,7 +278,7 @@ impl SentinelClient {
     /// The leader's view of the cluster.
     pub async fn status(&self) -> Result<v1::StatusReply, ClientError> {
         let request = v1::StatusRequest { secret: self.shared.secret.clone() };
-        let ask = |mut stub: Stub<Channel>, r| async move { stub.status(r).await };
+        let ask = |mut stub: Stub, r| async move { stub.status(r).await };
         let first = self.change(request.clone(), ask).await?;
         if first.sentinel_leader == 0 {
             // It may be the only one that is left out.
@@ -423,7 +458,7 @@ impl SentinelClient {
         &self,
         addr: &str,
         patience: Duration,
-        ask: impl FnOnce(Stub<Channel>) -> Fut,
+        ask: impl FnOnce(Stub) -> Fut,
     ) -> Result<A, ClientError>
     where
         Fut: Future<Output = Result<tonic::Response<A>, Status>>,
@@ -502,6 +537,27 @@ impl SentinelClient {
         self.change(request, |mut stub, r| async move { stub.backups(r).await }).await
     }
 
+    /// Returns the new instance's id. The same request again gives the same instance.
+    pub async fn create_instance(
+        &self,
+        request: v1::CreateInstanceRequest,
+    ) -> Result<InstanceId, ClientError> {
+        let (secret, author) = (self.shared.secret.clone(), self.author());
+        let request = v1::CreateInstanceRequest { secret, author, ..request };
+        let reply = self
+            .change(request, |mut stub, r| async move { stub.create_instance(r).await })
+            .await?;
+        Ok(InstanceId(reply.id))
+    }
+
+    /// By its uuid, so that a repeated call cannot hit a new instance of the same name.
+    pub async fn delete_instance(&self, uuid: Bytes) -> Result<(), ClientError> {
+        let (secret, author) = (self.shared.secret.clone(), self.author());
+        let request = v1::DeleteInstanceRequest { secret, author, uuid };
+        self.change(request, |mut stub, r| async move { stub.delete_instance(r).await }).await?;
+        Ok(())
+    }
+
     /// Follows the topology from any sentinel, for as long as a receiver lives. The first value has
     /// version 0 and is empty unless `known` is given; after that only newer versions come.
     ///
@@ -572,7 +628,7 @@ impl SentinelClient {
             secret: self.shared.secret.clone(),
             from_version: sender.borrow().version,
         };
-        let mut stub = Stub::new(channel).max_decoding_message_size(MESSAGE_LEN_BYTES_MAX);
+        let mut stub = self.stub_on(channel);
         let opened = timeout(ATTEMPT_TIMEOUT, stub.watch_topology(request)).await;
         let Ok(Ok(reply)) = opened else { return false };
         let mut stream = reply.into_inner();
@@ -614,7 +670,7 @@ impl SentinelClient {
     async fn change<Q, A, F, Fut>(&self, request: Q, send: F) -> Result<A, ClientError>
     where
         Q: Clone,
-        F: Fn(Stub<Channel>, Q) -> Fut,
+        F: Fn(Stub, Q) -> Fut,
         Fut: Future<Output = Result<tonic::Response<A>, Status>>,
     {
         self.call(ATTEMPT_TIMEOUT, CALL_DEADLINE, request, send).await
@@ -629,7 +685,7 @@ impl SentinelClient {
     ) -> Result<A, ClientError>
     where
         Q: Clone,
-        F: Fn(Stub<Channel>, Q) -> Fut,
+        F: Fn(Stub, Q) -> Fut,
         Fut: Future<Output = Result<tonic::Response<A>, Status>>,
     {
         let deadline = Instant::now() + deadline;
@@ -705,7 +761,7 @@ impl SentinelClient {
         }
     }
 
-    fn stub(&self, addr: &str) -> Result<Stub<Channel>, Status> {
+    fn stub(&self, addr: &str) -> Result<Stub, Status> {
         let mut state = self.state();
         let channel = match state.channels.get(addr) {
             Some(channel) => channel.clone(),
@@ -715,7 +771,12 @@ impl SentinelClient {
                 channel
             }
         };
-        Ok(Stub::new(channel).max_decoding_message_size(MESSAGE_LEN_BYTES_MAX))
+        Ok(self.stub_on(channel))
+    }
+
+    fn stub_on(&self, channel: Channel) -> Stub {
+        Stub::new(InterceptedService::new(channel, self.scope.clone()))
+            .max_decoding_message_size(MESSAGE_LEN_BYTES_MAX)
     }
 
     fn unavailable(&self, last: String) -> ClientError {

@@ -85,12 +85,14 @@ impl v1::Topology {
     /// Nobody goes from a topology to one of a lower rank.
     pub fn rank(&self) -> Rank {
         let slots_epoch = self.shards.iter().map(|shard| shard.slots_epoch).max();
+        let slots_epoch = slots_epoch.map(|epoch| epoch.max(self.deleted_slots_epoch));
         let epochs = self
             .shards
             .iter()
             .filter(|shard| !shard.slots.is_empty())
             .map(|shard| shard.epoch)
-            .sum();
+            .sum::<u64>()
+            + self.deleted_epochs;
         let Self { version, last_raft_id, .. } = *self;
         Rank { refoundings: version / REFOUNDING, slots_epoch, last_raft_id, epochs, version }
     }
