@@ -93,7 +93,7 @@ impl v1::Topology {
         let mut view = Self {
             cluster_id: self.cluster_id.clone(),
             spec: (id == InstanceId::DEFAULT).then(|| self.spec.clone()).flatten(),
-            nodes: self.nodes.clone(),
+            nodes: self.nodes_beside(id),
             shards: self.shards.iter().filter(|shard| shard.instance() == id).cloned().collect(),
             sentinels: self.sentinels.clone(),
             proxies: self.proxies.clone(),
@@ -109,6 +109,38 @@ impl v1::Topology {
             view.instances.push(own);
         }
         Some(view)
+    }
+
+    /// An installation has one resharding at a time. The error is for people.
+    pub fn check_no_other_resharding(&self, id: InstanceId) -> Result<(), String> {
+        let Some(other) = self.resharding.as_ref().filter(|it| it.instance != id.0) else {
+            return Ok(());
+        };
+        let name = self.instance(InstanceId(other.instance)).map_or(DEFAULT_NAME, |it| &it.name);
+        Err(format!(
+            "the instance {name} is being resharded: wait with `holdfast --instance {name} shard watch`"
+        ))
+    }
+
+    /// What one replica of the instance may hold; 0: there is no limit.
+    pub fn replica_bytes_max(&self, id: InstanceId) -> u64 {
+        let Some(spec) = self.spec_of(id) else { return 0 };
+        let maxmemory = spec.settings.get("maxmemory").and_then(|bytes| bytes.parse().ok());
+        maxmemory.unwrap_or(0) / u64::from(spec.memory_divisor())
+    }
+
+    /// The nodes, with what all instances but this one have reserved on them.
+    fn nodes_beside(&self, id: InstanceId) -> Vec<v1::NodeInfo> {
+        let mut nodes = self.nodes.clone();
+        for shard in self.shards.iter().filter(|shard| shard.instance() != id) {
+            let bytes = self.replica_bytes_max(shard.instance());
+            for node in
+                nodes.iter_mut().filter(|node| shard.replicas.iter().any(|it| it.node == node.id))
+            {
+                node.reserved_bytes = node.reserved_bytes.saturating_add(bytes);
+            }
+        }
+        nodes
     }
 
     /// Exchanges what is `default`'s in this topology with an instance's, but for the shards.

@@ -14,12 +14,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
+use tonic::service::Interceptor;
+use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 
+use crate::ids::InstanceId;
 use crate::{stranger, v1};
-use tonic::service::Interceptor;
-use tonic::service::interceptor::InterceptedService;
 
 /// Metadata key of a `FAILED_PRECONDITION` answer: the leader's api address, empty if unknown.
 pub const LEADER_HINT: &str = "holdfast-leader";

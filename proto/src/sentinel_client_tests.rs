@@ -88,7 +88,7 @@ async fn a_connection_that_does_not_answer_is_not_used_again() {
     let mut silent = Vec::new();
     for _ in 0..2 {
         let request = v1::StatusRequest::default();
-        let ask = |mut stub: Stub<Channel>, r| async move { stub.status(r).await };
+        let ask = |mut stub: Stub, r| async move { stub.status(r).await };
         let call = client.call(short, short, request, ask);
         let (result, accepted) = tokio::join!(call, timeout(LIMIT, listener.accept()));
         assert!(result.is_err());

@@ -27,6 +27,7 @@ use crate::health::detector::HEARTBEAT_INTERVAL;
 use crate::raft::group::Published;
 use crate::server::ages::{self, Ages};
 use crate::server::heartbeats::{Identity, Sight, watch_nodes};
+use crate::server::instance::Instances;
 use crate::server::orders::Orders;
 use crate::server::raft::data_dir::Folder;
 use crate::server::raft::driver::Driver;
@@ -133,10 +134,11 @@ async fn serve(
     let data_dir = sentinel.config.data_dir.clone();
     tokio::spawn(ages::run(Arc::clone(&sentinel.sight.ages), sentinel.group.clone(), data_dir));
     tokio::spawn(recall::run(Arc::clone(&sentinel)));
-    jobs::start(&sentinel);
+    let instances = Instances::new(Arc::clone(&sentinel));
+    tokio::spawn(jobs::run(Arc::clone(&instances)));
     if let Some(listener) = metrics {
-        let (sentinel, group) = (Arc::clone(&sentinel), sentinel.group.clone());
-        let metrics = move || std::future::ready(metrics::render(&sentinel));
+        let (instances, group) = (Arc::clone(&instances), sentinel.group.clone());
+        let metrics = move || std::future::ready(metrics::render(&instances));
         let waits_for = move || metrics::waits_for(&group.published());
         tokio::spawn(http::serve(listener, http::pages(metrics, waits_for)));
     }
@@ -150,7 +152,7 @@ async fn serve(
     );
     holdfast_platform::systemd::notify_ready();
     let secret = sentinel.secret[..].try_into()?;
-    let service = SentinelServer::new(Service::new(sentinel))
+    let service = SentinelServer::new(Service::new(instances))
         .max_decoding_message_size(MESSAGE_LEN_BYTES_MAX);
     let connections = part_of_files(API_CONNECTIONS_MAX, 4);
     let limits = grpc::Limits { connections, message_bytes: MESSAGE_LEN_BYTES_MAX };

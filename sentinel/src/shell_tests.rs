@@ -94,7 +94,8 @@ fn start_sentinel() -> (Arc<Sentinel>, Arc<Service>) {
         sight,
     ));
     tokio::spawn(inputs::run(Arc::clone(&sentinel)));
-    let service = Arc::new(Service::new(Arc::clone(&sentinel)));
+    let service =
+        Arc::new(Service::new(crate::server::instance::Instances::new(Arc::clone(&sentinel))));
     (sentinel, service)
 }
 

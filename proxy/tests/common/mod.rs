@@ -259,6 +259,8 @@ impl Sentinel for FakeSentinel {
         set_settings(SetSettingsRequest) -> SetSettingsReply;
         change_users(ChangeUsersRequest) -> ChangeUsersReply;
         access(AccessRequest) -> AccessReply;
+        create_instance(CreateInstanceRequest) -> CreateInstanceReply;
+        delete_instance(DeleteInstanceRequest) -> DeleteInstanceReply;
         change_access(ChangeAccessRequest) -> ChangeAccessReply;
         begin_backup(BeginBackupRequest) -> BeginBackupReply;
         backups(BackupsRequest) -> BackupsReply;

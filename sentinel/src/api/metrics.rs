@@ -8,7 +8,9 @@ use crate::health::verdict::Verdict;
 use crate::health::view::ClusterView;
 use crate::jobs::reshard::totals::Totals;
 use crate::raft::group::Published;
-use crate::server::shared::Sentinel;
+use crate::server::instance::Instances;
+use holdfast_proto::ids::InstanceId;
+use std::fmt::Display;
 
 /// Why this sentinel is not ready; ready is who has a part in a group that has a leader.
 pub(crate) fn waits_for(published: &Published) -> Option<String> {
@@ -16,14 +18,16 @@ pub(crate) fn waits_for(published: &Published) -> Option<String> {
     (!settled).then(|| published.waits_for.clone())
 }
 
-pub(crate) fn render(sentinel: &Sentinel) -> String {
+pub(crate) fn render(instances: &Instances) -> String {
+    let sentinel = &instances.sentinel;
     let mut page = Page::default();
     page.process();
     sentinel.orders.mtls.write_expiry(&mut page.certificate_expiry());
     let published = sentinel.group.published();
     let counters = *sentinel.counters();
     let topology = &published.topology;
-    let (until_ms, _) = sentinel.archivist().status();
+    let backups: Vec<_> =
+        instances.all().iter().map(|it| (it.published(), it.archivist().status().0)).collect();
     let observer = sentinel.observer();
     let view = observer.view();
     let gauges = [
@@ -59,7 +63,7 @@ pub(crate) fn render(sentinel: &Sentinel) -> String {
     for (name, help, value) in totals {
         page.counter(name, help).is(value);
     }
-    write_backups(&mut page, &published, until_ms);
+    write_backups(&mut page, &backups);
     write_moves(&mut page, topology, &observer.move_totals());
     write_states(&mut page, view);
     write_view(&mut page, view, &topology.shards);
@@ -67,27 +71,48 @@ pub(crate) fn render(sentinel: &Sentinel) -> String {
     page.finish()
 }
 
-fn write_backups(page: &mut Page, published: &Published, until_ms: u64) {
-    let backups = published.metadata.backups();
-    let help = "When the last good backup began; 0: there is none.";
-    page.gauge("holdfast_backup_last_success_timestamp_seconds", help)
-        .is(backups.last_good_ms() as f64 / 1e3);
-    let help = "When a backup was last verified; 0: never.";
-    page.gauge("holdfast_backup_last_verified_timestamp_seconds", help)
-        .is(backups.verified_ms() as f64 / 1e3);
-    let help = "Whether the last drill found a backup damaged.";
-    page.gauge("holdfast_backup_damaged", help).is(u8::from(backups.is_damaged()));
-    let help = "Up to when the archived log leads; 0: not known here, as on all but the leader.";
-    page.gauge("holdfast_backup_restorable_until_timestamp_seconds", help)
-        .is(until_ms as f64 / 1e3);
-    let keep_days = published.topology.settings().backup_keep_days;
-    let help = "The oldest backup within backup-keep-days; the store may have older ones. 0: none.";
-    page.gauge("holdfast_backup_restorable_from_timestamp_seconds", help)
-        .is(backups.kept_from_ms(keep_days) as f64 / 1e3);
-    let lag = page.gauge("holdfast_archive_lag_seconds", "Age of the end of the archived log.");
-    if until_ms > 0 {
-        lag.is(clock::wall_ms().saturating_sub(until_ms) as f64 / 1e3);
-    }
+/// Of each instance: its view, and up to when its log is archived. All but `default` have the label `cache`.
+fn write_backups(page: &mut Page, instances: &[(Published, u64)]) {
+    let mut write = |name, help, value: &dyn Fn(&Published, u64) -> Option<f64>| {
+        let mut gauge = page.gauge(name, help);
+        for (view, until_ms) in instances {
+            let label: [(&str, &dyn Display); 1] = [("cache", &view.topology.own_name())];
+            let labels =
+                if view.topology.own_instance() == InstanceId::DEFAULT { &[][..] } else { &label };
+            value(view, *until_ms).into_iter().for_each(|value| gauge.of(labels, value));
+        }
+    };
+    let seconds = |ms: u64| Some(ms as f64 / 1e3);
+    write(
+        "holdfast_backup_last_success_timestamp_seconds",
+        "When the last good backup began; 0: there is none.",
+        &|view, _| seconds(view.metadata.backups().last_good_ms()),
+    );
+    write(
+        "holdfast_backup_last_verified_timestamp_seconds",
+        "When a backup was last verified; 0: never.",
+        &|view, _| seconds(view.metadata.backups().verified_ms()),
+    );
+    write(
+        "holdfast_backup_damaged",
+        "Whether the last drill found a backup damaged.",
+        &|view, _| Some(view.metadata.backups().is_damaged().into()),
+    );
+    write(
+        "holdfast_backup_restorable_until_timestamp_seconds",
+        "Up to when the archived log leads; 0: not known here, as on all but the leader.",
+        &|_, until_ms| seconds(until_ms),
+    );
+    write(
+        "holdfast_backup_restorable_from_timestamp_seconds",
+        "The oldest backup within backup-keep-days; the store may have older ones. 0: none.",
+        &|view, _| {
+            seconds(view.metadata.backups().kept_from_ms(view.topology.settings().backup_keep_days))
+        },
+    );
+    write("holdfast_archive_lag_seconds", "Age of the end of the archived log.", &|_, until_ms| {
+        seconds(clock::wall_ms().saturating_sub(until_ms)).filter(|_| until_ms > 0)
+    });
 }
 
 fn write_moves(page: &mut Page, topology: &v1::Topology, totals: &Totals) {

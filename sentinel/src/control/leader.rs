@@ -17,7 +17,7 @@ use crate::health::closed::Lost;
 use crate::health::verdict::Verdict;
 use crate::health::view::ClusterView;
 use crate::jobs::reseed;
-use crate::jobs::reshard::Mover;
+use crate::jobs::reshard::Movers;
 use crate::jobs::reshard::totals::Totals;
 use crate::metadata::command::{
     Command, Found, LeaderIs, PrimaryIs, RemoveNode, RetireProxy, SetHealth,
@@ -25,7 +25,7 @@ use crate::metadata::command::{
 use crate::schedule::operator::Operator;
 use crate::schedule::{Scheduler, memory, placement};
 use crate::time::Now;
-use holdfast_proto::ids::{NodeId, ProxyId, RaftId, ShardId};
+use holdfast_proto::ids::{InstanceId, NodeId, ProxyId, RaftId, ShardId};
 use holdfast_proto::v1;
 use holdfast_proto::v1::order_request::Order;
 use std::collections::BTreeMap;
@@ -46,7 +46,7 @@ pub struct Leader {
     scheduler: Scheduler,
     alone: Alone,
     levels: Levels,
-    mover: Mover,
+    movers: Movers,
     recoveries: Recoveries,
     /// When each proxy was last heard.
     proxies: BTreeMap<ProxyId, Duration>,
@@ -65,7 +65,7 @@ impl Leader {
             scheduler: Scheduler::default(),
             alone: Alone::default(),
             levels: Levels::default(),
-            mover: Mover::default(),
+            movers: Movers::default(),
             recoveries: Recoveries::default(),
             proxies: BTreeMap::new(),
             asked: Vec::new(),
@@ -84,7 +84,7 @@ impl Leader {
         let hand_overs = self.scheduler.hand_overs.next_wake();
         let alone = self.alone.next_wake();
         let due = self.policy.next_wake().into_iter().chain(hand_overs).chain(alone);
-        due.chain(self.mover.next_wake()).fold(self.next_round, Duration::min)
+        due.chain(self.movers.next_wake()).fold(self.next_round, Duration::min)
     }
 
     /// The metadata changed: the next step may be possible.
@@ -108,13 +108,13 @@ impl Leader {
     }
 
     /// How slots move.
-    pub fn resharding(&self) -> v1::ReshardingProgress {
-        self.mover.progress()
+    pub fn resharding(&self, instance: InstanceId) -> v1::ReshardingProgress {
+        self.movers.progress(instance)
     }
 
     /// Of the moves of slots that it has led.
     pub fn move_totals(&self) -> Totals {
-        self.mover.totals()
+        self.movers.totals()
     }
 
     pub fn proxy_heard(&self, proxy: ProxyId) -> Option<Duration> {
@@ -152,8 +152,8 @@ impl Leader {
                 two_replicas::Step::Order(order) => out.push(Effect::Order(order)),
             }
         }
-        if let Some(step) = self.mover.next(now.monotonic, view, out) {
-            self.propose(now.monotonic, step.into(), out);
+        for command in self.movers.next(now.monotonic, view, out) {
+            self.propose(now.monotonic, command, out);
         }
         if now.monotonic >= self.next_round {
             self.next_round = now.monotonic + ROUND;
@@ -178,7 +178,7 @@ impl Leader {
                 election::Input::CampaignReply { node, started }
             }
             Order::MoveSlots(step) => {
-                self.mover.answered(now.monotonic, shard, (node, step), reply);
+                self.movers.answered(now.monotonic, shard, (node, step), reply);
                 return None;
             }
             Order::ChangeMembership(_) | Order::TransferLeader(_) | Order::WriteEmptyEntry(_) => {

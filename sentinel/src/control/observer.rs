@@ -1,7 +1,7 @@
 //! What every sentinel does: it keeps a view of the nodes, tells the others its opinion and judges by
 //! all of them. The one that leads the group also acts ([`Leader`]).
 
-use holdfast_proto::ids::{NodeId, ProxyId, RaftId, SentinelId, ShardId};
+use holdfast_proto::ids::{InstanceId, NodeId, ProxyId, RaftId, SentinelId, ShardId};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -87,6 +87,7 @@ impl Observer {
             knows_kept_copies: true,
             knows_level_4: true,
             knows_worker_floor: true,
+            knows_instances: true,
             ..Default::default()
         };
         Self {
@@ -111,8 +112,18 @@ impl Observer {
     }
 
     /// See [`ClusterView::ended_logs`], [`ClusterView::archived`] and [`ClusterView::awaited_in_archive`].
-    pub fn hear_archivist(&mut self, archivist: &crate::jobs::archive::Archivist) {
-        (self.view.ended_logs, self.view.archived) = (archivist.ended(), archivist.archived());
+    pub fn hear_archivist(
+        &mut self,
+        instance: InstanceId,
+        archivist: &crate::jobs::archive::Archivist,
+    ) {
+        let ClusterView { topology, ended_logs, archived, .. } = &mut self.view;
+        let is_of_another =
+            |shard: &ShardId| topology.shard(*shard).is_some_and(|it| it.instance() != instance);
+        ended_logs.retain(is_of_another);
+        ended_logs.extend(archivist.ended());
+        archived.retain(|shard, _| is_of_another(shard));
+        archived.extend(archivist.archived());
         self.view.awaited_in_archive =
             self.leader.as_ref().map(|(_, it)| it.awaited_in_archive()).unwrap_or_default();
     }
@@ -127,6 +138,11 @@ impl Observer {
     /// Whether it hears the leader and gets no entries: its answers may not arrive. Nobody is to watch it then.
     pub fn is_behind(&self) -> bool {
         self.missed.is_some_and(|(_, since)| self.seen_at >= since + BEHIND_MAX)
+    }
+
+    /// See [`Opinions::without_instances`].
+    pub fn sentinel_without_instances(&self) -> Option<SentinelId> {
+        self.opinions.without_instances()
     }
 
     /// What this sentinel itself sees.
@@ -147,8 +163,8 @@ impl Observer {
     }
 
     /// How the resharding goes, or the last one went; only the leader knows.
-    pub fn resharding(&self) -> Option<v1::ReshardingProgress> {
-        self.leader.as_ref().map(|(_, leader)| leader.resharding())
+    pub fn resharding(&self, instance: InstanceId) -> Option<v1::ReshardingProgress> {
+        self.leader.as_ref().map(|(_, leader)| leader.resharding(instance))
     }
 
     /// Of the moves of slots since this sentinel leads.
@@ -344,7 +360,7 @@ impl Observer {
 
     fn follow(&mut self, now: Duration, group: &Published, out: &mut Vec<Effect>) {
         self.view.adopt(now, &group.topology);
-        self.view.backing_up = group.metadata.backups().under_way().is_some();
+        self.view.backing_up = group.metadata.backing_up().collect();
         self.known_leader = group.leader;
         self.voters.clone_from(&group.voters);
         self.opinion.topology_version = group.topology.version;

@@ -57,6 +57,12 @@ pub struct Difference {
 }
 
 impl Audits {
+    /// Enough to judge the replicas of these shards.
+    pub fn of_shards(&self, shards: impl Iterator<Item = ShardId>) -> Self {
+        let shards = shards.filter_map(|shard| Some((shard, self.shards.get(&shard)?.clone())));
+        Self { shards: shards.collect(), suspicions: BTreeMap::new() }
+    }
+
     pub fn hear(&mut self, status: &v1::ReplicaStatus) {
         if status.copy_of != 0 {
             self.note_copy(status.shard(), status.raft_id(), RaftId(status.copy_of));

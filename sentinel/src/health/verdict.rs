@@ -40,6 +40,7 @@ struct Heard {
     impaired: bool,
     nodes: BTreeMap<NodeId, v1::NodeOpinion>,
     waits_for: String,
+    knows_instances: bool,
 }
 
 impl Heard {
@@ -74,8 +75,14 @@ impl Opinions {
             impaired: opinion.impaired,
             nodes: opinion.nodes.iter().map(|n| (NodeId(n.node), *n)).collect(),
             waits_for: opinion.waits_for.clone(),
+            knows_instances: opinion.knows_instances,
         };
         self.by_sentinel.insert(SentinelId(opinion.sentinel), heard);
+    }
+
+    /// A sentinel whose build, when it was last heard, would have dropped instances from the metadata.
+    pub fn without_instances(&self) -> Option<SentinelId> {
+        self.by_sentinel.iter().find(|(_, heard)| !heard.knows_instances).map(|(id, _)| *id)
     }
 
     /// Why a sentinel takes no part in the group, as it says; `None`: it was not heard lately.

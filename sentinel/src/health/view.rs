@@ -2,7 +2,7 @@
 //!
 //! Heartbeats are newer than the record; where they differ, they are believed first.
 
-use holdfast_proto::ids::{NodeId, RaftId, ShardId};
+use holdfast_proto::ids::{InstanceId, NodeId, RaftId, ShardId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -109,8 +109,8 @@ pub struct ClusterView {
     pub topology: Arc<v1::Topology>,
     pub nodes: BTreeMap<NodeId, NodeView>,
     pub audits: Audits,
-    /// A backup is under way.
-    pub backing_up: bool,
+    /// The instances of which a backup is under way.
+    pub backing_up: BTreeSet<InstanceId>,
     /// See [`crate::jobs::archive::Archivist::ended`].
     pub ended_logs: BTreeSet<ShardId>,
     /// Reserves that take their places when the log is archived up to these entries.
@@ -133,6 +133,11 @@ impl NodeView {
     /// No proxy reaches it, whether or not they reach others.
     pub fn is_unlinked(&self) -> bool {
         self.is_lasting(self.unlinked_since)
+    }
+
+    fn replicas_of(&self, shard: ShardId) -> impl Iterator<Item = &v1::ReplicaStatus> {
+        let from = self.replicas.partition_point(|status| status.shard < shard.0);
+        self.replicas[from..].iter().take_while(move |status| status.shard == shard.0)
     }
 
     fn is_lasting(&self, since: Option<Duration>) -> bool {
@@ -257,6 +262,35 @@ impl ClusterView {
         }
     }
 
+    /// What is known of one instance, whose view of the installation is `topology`.
+    pub fn of_instance(&self, topology: Arc<v1::Topology>) -> Self {
+        let shards = || topology.shards.iter().map(v1::ShardInfo::id);
+        let of_node = |node: &NodeView| NodeView {
+            replicas: shards().flat_map(|shard| node.replicas_of(shard)).cloned().collect(),
+            backlogs: BTreeMap::new(),
+            reported: node.reported.clone(),
+            outdated: BTreeMap::new(),
+            unsettled: BTreeMap::new(),
+            ..*node
+        };
+        Self {
+            nodes: self.nodes.iter().map(|(id, node)| (*id, of_node(node))).collect(),
+            audits: self.audits.of_shards(shards()),
+            backing_up: self.backing_up.clone(),
+            ended_logs: shards().filter(|shard| self.ended_logs.contains(shard)).collect(),
+            awaited_in_archive: self.awaited_in_archive.clone(),
+            archived: shards()
+                .filter_map(|shard| Some((shard, *self.archived.get(&shard)?)))
+                .collect(),
+            topology,
+        }
+    }
+
+    /// Whether a backup of the view's own instance is under way.
+    pub fn is_backing_up(&self) -> bool {
+        self.backing_up.contains(&self.topology.own_instance())
+    }
+
     /// Takes a heartbeat's answer.
     pub fn heartbeat(&mut self, now: Duration, reply: v1::HeartbeatReply) -> Option<Restarted> {
         let former = self.nodes.get(&NodeId(reply.node));
@@ -342,9 +376,9 @@ impl ClusterView {
         self.topology.nodes.iter().filter(|node| !node.heartbeat_addr.is_empty())
     }
 
-    /// How many voters each shard is to have.
-    pub fn replicas_wanted(&self) -> usize {
-        self.topology.spec.as_ref().map_or(0, |spec| spec.replicas as usize)
+    /// How many voters the shard is to have.
+    pub fn replicas_wanted(&self, shard: &v1::ShardInfo) -> usize {
+        self.topology.spec_of(shard.instance()).map_or(0, |spec| spec.replicas as usize)
     }
 
     /// Whether a replica was last heard to run on a folder that was put back.
@@ -437,9 +471,7 @@ impl ClusterView {
         shard: ShardId,
         raft_id: RaftId,
     ) -> Option<&v1::ReplicaStatus> {
-        let replicas = &self.nodes.get(&node)?.replicas;
-        let from = replicas.partition_point(|r| r.shard < shard.0);
-        replicas[from..].iter().take_while(|r| r.shard == shard.0).find(|r| r.raft_id == raft_id.0)
+        self.nodes.get(&node)?.replicas_of(shard).find(|status| status.raft_id() == raft_id)
     }
 
     pub fn status_of(
@@ -474,7 +506,7 @@ impl ClusterView {
 
     /// It goes with the resharding, which has nothing left to move.
     pub fn is_emptied(&self, shard: &v1::ShardInfo) -> bool {
-        let job = self.topology.resharding.as_ref();
+        let job = self.topology.resharding.as_ref().filter(|job| job.instance == shard.instance);
         shard.slots.is_empty() && job.is_some_and(|job| job.aborted || job.transfers.is_empty())
     }
 

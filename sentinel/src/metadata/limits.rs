@@ -1,6 +1,7 @@
 //! What the metadata may hold, so that they fit into every message that must carry them.
 
 pub(super) use holdfast_proto::acl::USER_LEN_MAX;
+use holdfast_proto::instance::INSTANCES_MAX;
 use holdfast_proto::sentinel_client::MESSAGE_LEN_BYTES_MAX;
 use holdfast_proto::slot::SLOT_COUNT;
 use holdfast_proto::v1;
@@ -21,6 +22,8 @@ pub(super) const USERS_MAX: usize = 10_000;
 /// Users and settings together, bytes: tens of thousands of usual users. With more, whoever starts could not
 /// get them over a slow network before it gives up.
 pub(super) const SPEC_LEN_MAX: usize = 8 << 20;
+/// The same for each other instance than `default`: some hundreds of users. Together they are in every topology.
+const INSTANCE_SPEC_LEN_MAX: usize = 64 << 10;
 /// Rules of all users together; a selector counts as [`RULES_PER_SELECTOR`]. Each proxy holds them parsed, which takes
 /// up to 35 times their text.
 const RULES_MAX: usize = 400_000;
@@ -43,7 +46,8 @@ const _: () = {
     let events = EVENTS_MAX * (2 * EVENT_LEN_MAX);
     let machines = MACHINES_MAX * (16 * NAME_LEN_MAX + 8 * PROXY_WORKERS_MAX as usize);
     let access = (OPERATORS_MAX + CREDENTIALS_MAX) * 512;
-    assert!(SPEC_LEN_MAX + events + machines + access < MESSAGE_LEN_BYTES_MAX);
+    let specs = SPEC_LEN_MAX + INSTANCES_MAX * INSTANCE_SPEC_LEN_MAX;
+    assert!(specs + events + machines + access < MESSAGE_LEN_BYTES_MAX);
 };
 
 /// A text of a bearable length.
@@ -57,8 +61,8 @@ pub(super) fn cut(mut text: String) -> String {
 
 pub(super) fn check_length(spec: &v1::ClusterSpec) -> Result<(), Rejection> {
     let len = spec.encoded_len();
-    let fits = len <= SPEC_LEN_MAX;
-    if fits { Ok(()) } else { Err(Rejection::SpecTooLong { len, most: SPEC_LEN_MAX }) }
+    let most = if spec.instance == 0 { SPEC_LEN_MAX } else { INSTANCE_SPEC_LEN_MAX };
+    if len <= most { Ok(()) } else { Err(Rejection::SpecTooLong { len, most }) }
 }
 
 /// Checked before the log only, so concurrent changes can pass the limit. One that adds no rules is always taken.

@@ -10,6 +10,7 @@ pub mod access;
 pub mod backups;
 pub mod command;
 mod groups;
+pub(crate) mod instances;
 mod limits;
 mod nodes;
 mod outcome;

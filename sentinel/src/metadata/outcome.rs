@@ -13,6 +13,9 @@ pub enum Outcome {
         id: u64,
         workers: Vec<u64>,
     },
+    InstanceCreated {
+        id: u32,
+    },
     ReplicaAdded {
         raft_id: u64,
     },
@@ -43,6 +46,10 @@ pub enum Rejection {
     UnknownShard(u32),
     #[error("shard {shard} has no replica {raft_id}")]
     UnknownReplica { shard: u32, raft_id: u64 },
+    #[error("the instance has been deleted")]
+    UnknownInstance,
+    #[error("there is an instance {0} already: choose another name, or `holdfast delete {0}`")]
+    InstanceExists(String),
     #[error("there is no proxy {0}")]
     UnknownProxy(u64),
     #[error("there is no failover of shard {shard} to term {term} in the history")]

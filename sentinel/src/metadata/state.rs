@@ -2,6 +2,7 @@
 
 pub use super::stored::Metadata;
 use bytes::Bytes;
+use holdfast_proto::ids::InstanceId;
 use holdfast_proto::topology::REFOUNDING;
 use holdfast_proto::{acl, internal, parameters, placement, v1};
 use prost::Message;
@@ -12,6 +13,7 @@ use super::command::{
     AmendFailover, ChangeUsers, Command, Found, LeaderIs, LogRecord, RecordEvent, RecordFailover,
     RegisterProxy, RetireProxy, SetSettings,
 };
+use super::instances::keep_secrets;
 use super::limits::{
     EVENTS_MAX, MACHINES_MAX, PROXY_WORKERS_MAX, USER_LEN_MAX, USERS_MAX, check_length,
     check_names, check_spec, cut,
@@ -70,9 +72,9 @@ impl Metadata {
         let changes = heard.version % REFOUNDING;
         let missed = changes.saturating_sub(own.version % REFOUNDING).max(1);
         heard.version = heard.version.max(own.version);
-        // Nodes are not told those.
-        let v1::ClusterSpec { password, users, .. } = own.spec.unwrap_or_default();
-        heard.spec = Some(v1::ClusterSpec { password, users, ..heard.spec.unwrap_or_default() });
+        keep_secrets(&mut heard, &own);
+        self.instances
+            .retain(|id, _| heard.uuid_of(InstanceId(*id)) == own.uuid_of(InstanceId(*id)));
         let workers = heard.proxies.iter().flat_map(|proxy| proxy.workers.iter().copied());
         let workers = workers.chain(heard.retired_workers.iter().map(|range| range.last));
         self.last_worker_id = workers.fold(self.last_worker_id, u64::max);
@@ -151,6 +153,7 @@ impl Metadata {
     /// What applying it may have to parse besides itself: a short change of a group or credential writes whole users anew.
     pub fn bytes_reread_by(&self, record: &LogRecord) -> usize {
         use v1::access_change::Step;
+        // The users of other instances than `default` are few.
         let Some(Command::ChangeAccess(change)) = &record.command else { return 0 };
         let Some(spec) = self.topology().and_then(|it| it.spec.as_ref()) else { return 0 };
         let users = spec.users.values().map(String::len);
@@ -177,7 +180,18 @@ impl Metadata {
 
     fn apply_command(&mut self, record: &LogRecord) -> Applied {
         let Some(command) = &record.command else { return Ok(Outcome::Unchanged) };
+        match command.scoped().or_else(|| Some((self.instance_of(command)?, command))) {
+            Some((instance, command)) => self.apply_within(instance, command),
+            None => self.apply_here(command),
+        }
+    }
+
+    /// To the topology as it is: the installation's, or [one instance's part](Self::apply_within) of it.
+    pub(super) fn apply_here(&mut self, command: &Command) -> Applied {
         let applied = match command {
+            Command::CreateInstance(c) => self.create_instance(c),
+            Command::DeleteInstance(c) => self.delete_instance(c),
+            Command::OfInstance(_) => return Ok(Outcome::Unchanged),
             Command::Found(c) => return self.found(c),
             Command::LeaderIs(c) => self.leader_is(c),
             Command::RegisterNode(c) => self.register_node(c),
@@ -264,6 +278,8 @@ impl Metadata {
         // A restore tells by the last one whether it has the right store.
         self.backups.owe();
         self.last_worker_id += WORKERS_UNHEARD_MAX;
+        let others: Vec<_> = self.topology_mut()?.instances.iter().map(|it| it.id).collect();
+        others.into_iter().for_each(|id| self.instances.entry(id).or_default().backups.owe());
         if !is_empty {
             // These sentinels may have given ids again: all proxies begin new sessions.
             let next_worker = self.last_worker_id + 1;
@@ -578,6 +594,7 @@ impl Metadata {
             text: cut(text),
             failover: None,
             author: String::new(),
+            instance: 0,
         });
         self.events.last_mut().expect("an event was pushed just now")
     }

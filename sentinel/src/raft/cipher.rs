@@ -122,7 +122,12 @@ fn nonce() -> Nonce {
 fn has_password(command: &Command) -> bool {
     matches!(
         command,
-        Command::Found(_) | Command::Recall(_) | Command::SetSettings(_) | Command::ChangeAccess(_)
+        Command::Found(_)
+            | Command::CreateInstance(_)
+            | Command::OfInstance(_)
+            | Command::Recall(_)
+            | Command::SetSettings(_)
+            | Command::ChangeAccess(_)
     )
 }
 

@@ -14,7 +14,7 @@ use holdfast_consensus::{
     StoredState,
 };
 use holdfast_platform::faults;
-use holdfast_proto::ids::{LogIndex, RaftId, SentinelId, ShardId, Term};
+use holdfast_proto::ids::{InstanceId, LogIndex, RaftId, SentinelId, ShardId, Term};
 use holdfast_proto::v1;
 
 use super::admission::Admission;
@@ -108,6 +108,21 @@ pub struct Published {
     pub stored: BTreeMap<u64, u64>,
     /// Why this sentinel takes no part yet; empty: it does.
     pub waits_for: String,
+}
+
+impl Published {
+    /// With the metadata as one instance sees them; `None` if there is no such instance.
+    pub fn view(&self, id: InstanceId) -> Option<Self> {
+        if id == InstanceId::DEFAULT && self.topology.last_instance_id == 0 {
+            return Some(self.clone());
+        }
+        let metadata = self.metadata.view(id)?;
+        Some(Self {
+            topology: Arc::new(metadata.topology()?.clone()),
+            metadata: Arc::new(metadata),
+            ..self.clone()
+        })
+    }
 }
 
 /// Why a proposal gave no outcome.

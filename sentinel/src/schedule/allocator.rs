@@ -56,7 +56,7 @@ pub fn choose_besides(
         let id = node.id();
         let flaws = (
             taken.contains(node.zone.as_str()),
-            overcommit.is_full(id),
+            overcommit.is_full(id, shard),
             needs_store && !node.stores_backups,
         );
         (flaws, load(view, id), Reverse(id))
@@ -187,7 +187,7 @@ pub(super) fn suits(
         || has_store(view, shard, Some(replica)) == has_store(view, shard, None);
     keeps_store
         && keeps_zones(view, shard, replica, target)
-        && !Overcommit::of(&view.topology).is_full(target)
+        && !Overcommit::of(&view.topology).is_full(target, shard)
 }
 
 /// Of the places of a shard but one.
@@ -275,7 +275,8 @@ fn used_by<'a>(
     };
     let used =
         |it: &v1::ShardInfo| it.replicas.iter().filter(shares).count() as u64 * size(view, it);
-    shards.map(used).sum()
+    let pool = view.topology.nodes.iter().filter(|info| info.memory_pool == node.memory_pool);
+    shards.map(used).chain(pool.map(|info| info.reserved_bytes)).sum()
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use holdfast_proto::ids::ShardId;
+use holdfast_proto::ids::{NodeId, ShardId};
 use holdfast_proto::v1;
 
 use crate::metadata::command::{Command, SetSettings};
@@ -28,7 +28,7 @@ pub(crate) fn set_default(topology: &v1::Topology) -> Option<Command> {
 }
 
 /// Bytes that all shards together may have; `None`: not known.
-fn limit(topology: &v1::Topology) -> Option<u64> {
+pub(super) fn limit(topology: &v1::Topology) -> Option<u64> {
     let copies_on = |node: &v1::NodeInfo| {
         let replicas = topology.shards.iter().flat_map(|shard| &shard.replicas);
         replicas.filter(|replica| replica.node == node.id).count() as u64
@@ -49,7 +49,8 @@ pub(super) fn limit_with(topology: &v1::Topology, copies: u32) -> Option<u64> {
     let each = (topology.shards.len() as u64 * u64::from(copies)).div_ceil(nodes);
     let grows = topology.shards.iter().any(|shard| shard.replicas.len() < copies as usize);
     let then = least(topology, |node| if grows && serves(node) { each } else { 0 });
-    limit(topology).into_iter().chain(then).min().filter(|bytes| *bytes > 0)
+    let is_reserved = topology.nodes.iter().any(|node| node.reserved_bytes > 0);
+    limit(topology).into_iter().chain(then).min().filter(|bytes| *bytes > 0 || is_reserved)
 }
 
 /// What the nodes bear when only the shards `staying` are left, if that is less than a `maxmemory` that they bear now.
@@ -67,25 +68,46 @@ pub(crate) fn shortfall(
 
 /// What the nodes bear with so many copies on each; 0 if one has not said what memory it has.
 fn least(topology: &v1::Topology, copies_on: impl Fn(&v1::NodeInfo) -> u64) -> Option<u64> {
+    let shards = topology.shards.len() as u64;
+    let of_node = |(node, bytes): (&v1::NodeInfo, u64)| {
+        let copies = copies_on(node);
+        // Each copy is one shard's part of the data.
+        (copies > 0).then(|| bytes.saturating_sub(node.reserved_bytes) * shards / copies)
+    };
+    capacities(topology).filter_map(of_node).min()
+}
+
+/// By node, the bytes for data that no instance has reserved. `None`: one that has no limit reserves all.
+pub(super) fn unreserved(installation: &v1::Topology) -> Option<BTreeMap<NodeId, u64>> {
+    let mut free: BTreeMap<_, _> =
+        capacities(installation).map(|(node, bytes)| (node.id(), bytes)).collect();
+    for shard in &installation.shards {
+        let bytes =
+            Some(installation.replica_bytes_max(shard.instance())).filter(|bytes| *bytes > 0)?;
+        for replica in &shard.replicas {
+            free.entry(replica.node()).and_modify(|free| *free = free.saturating_sub(bytes));
+        }
+    }
+    Some(free)
+}
+
+/// The bytes that each node has for data; 0 if it has not said what memory it has.
+fn capacities(topology: &v1::Topology) -> impl Iterator<Item = (&v1::NodeInfo, u64)> {
     let (mut users, mut of_machines) = (BTreeMap::<u64, u64>::new(), BTreeMap::<u64, u64>::new());
     let machine = |node: &v1::NodeInfo| node.memory_pool >> 32;
     for node in topology.nodes.iter().filter(|node| !node.heartbeat_addr.is_empty()) {
         *users.entry(node.memory_pool).or_default() += 1;
         *of_machines.entry(machine(node)).or_default() += 1;
     }
-    let shards = topology.shards.len() as u64;
-    let of_node = |node: &v1::NodeInfo| {
-        let copies = copies_on(node);
+    topology.nodes.iter().filter_map(move |node| {
         let share = node.memory_bytes / users.get(&node.memory_pool)?;
         // Containers may have been promised more than their machine has.
         let share = match node.machine_bytes {
             0 => share,
             bytes => share.min(bytes / of_machines.get(&machine(node))?),
         };
-        // Each copy is one shard's part of the data.
-        (copies > 0).then(|| share * DATA_PERCENT / 100 * shards / copies)
-    };
-    topology.nodes.iter().filter_map(of_node).min()
+        Some((node, share * DATA_PERCENT / 100))
+    })
 }
 
 #[cfg(test)]

@@ -17,6 +17,7 @@ mod controller;
 pub mod dry_run;
 mod duties;
 pub mod hand_over;
+pub mod instances;
 mod learners;
 pub mod membership;
 pub(crate) mod memory;

@@ -17,9 +17,9 @@ pub struct Named {
     pub name: &'static str,
     pub copies: u32,
     /// Bytes of data, or what the nodes can bear if that is less.
-    memory_max: u64,
+    pub(super) memory_max: u64,
     /// 0: all that the cluster was founded with.
-    databases: u32,
+    pub(super) databases: u32,
     /// 0: only those of the latest day, to come back from a disaster.
     backup_days: u64,
 }
@@ -46,7 +46,7 @@ impl Named {
     }
 
     /// An hour, and weeks and months to keep, that an operator has chosen stay where the plan allows.
-    fn backups(&self, present: &ClusterSettings) -> Vec<(&'static str, String)> {
+    pub(super) fn backups(&self, present: &ClusterSettings) -> Vec<(&'static str, String)> {
         let usual = ClusterSettings::default();
         let mut settings = vec![("backup-keep-days", self.backup_days.max(1).to_string())];
         if backup_days(present).is_none() {

@@ -437,7 +437,7 @@ fn is_drained_source(view: &ClusterView, shard: &v1::ShardInfo, node: NodeId) ->
     topology.nodes.iter().any(|it| it.id() == node && it.duty() == v1::NodeDuty::Drained)
         && view.nodes.get(&node).is_some_and(is_able)
         // One too many goes without a successor.
-        && topology.spec.as_ref().is_none_or(|spec| places(shard).count() <= spec.replicas as usize)
+        && topology.spec_of(shard.instance()).is_none_or(|spec| places(shard).count() <= spec.replicas as usize)
 }
 
 fn is_short(view: &ClusterView, node: NodeId) -> bool {

@@ -117,7 +117,7 @@ impl Replicas {
             v1::ShardCopies {
                 shard: shard.id,
                 there: shard.replicas.iter().filter(counts).count() as u32,
-                wanted: view.replicas_wanted() as u32,
+                wanted: view.replicas_wanted(shard) as u32,
                 progress: self.progress.get(&shard.id()).cloned().unwrap_or_default(),
             }
         };

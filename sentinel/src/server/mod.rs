@@ -4,6 +4,7 @@ pub(crate) mod ages;
 pub(crate) mod certificates;
 pub(crate) mod heartbeats;
 pub(crate) mod inputs;
+pub(crate) mod instance;
 pub(crate) mod jobs;
 pub(crate) mod orders;
 pub(crate) mod raft;

@@ -6,7 +6,7 @@
 //! be stale for a while after addresses have changed hands.
 
 use holdfast_platform::mtls::{Mtls, Role, grpc};
-use holdfast_proto::ids::{NodeId, ShardId};
+use holdfast_proto::ids::{InstanceId, NodeId, ShardId};
 use holdfast_proto::stranger;
 use std::collections::BTreeMap;
 use std::error::Error as _;
@@ -188,10 +188,12 @@ impl Orders {
     pub(crate) async fn archive_configuration(
         &self,
         to: &Addressee,
+        instance: InstanceId,
         changed: v1::Configuration,
     ) -> Result<v1::ArchiveConfigurationReply, Status> {
         let (secret, configuration) = (self.secret.clone(), Some(changed));
-        let request = v1::ArchiveConfigurationRequest { secret, configuration };
+        let request =
+            v1::ArchiveConfigurationRequest { secret, configuration, instance: instance.0 };
         self.ask(to.callee(), STORE, request, |channel, request| async move {
             node(channel).archive_configuration(request).await
         })
@@ -201,10 +203,11 @@ impl Orders {
     pub(crate) async fn verify_backup(
         &self,
         to: &Addressee,
+        instance: InstanceId,
         backup: &str,
     ) -> Result<v1::VerifyBackupReply, Status> {
         let (secret, backup) = (self.secret.clone(), backup.to_owned());
-        let request = v1::VerifyBackupRequest { secret, backup };
+        let request = v1::VerifyBackupRequest { secret, backup, instance: instance.0 };
         self.ask(to.callee(), VERIFY, request, |channel, request| async move {
             node(channel).verify_backup(request).await
         })

@@ -34,7 +34,12 @@ impl Reminder {
     /// nothing that the nodes would not follow and a recovery would take back.
     pub(crate) fn forbids(&self, command: &Command, own: &v1::Topology) -> bool {
         let is_grave = match command {
+            Command::OfInstance(_) => {
+                return command.scoped().is_some_and(|(_, it)| self.forbids(it, own));
+            }
             Command::GoOnAlone(_)
+            | Command::CreateInstance(_)
+            | Command::DeleteInstance(_)
             | Command::AddReserve(_)
             | Command::DropReserve(_)
             | Command::TakePlace(_)

@@ -5,11 +5,12 @@ use holdfast_proto::ids::{NodeId, SentinelId, ShardId};
 use std::collections::BTreeMap;
 use std::error::Error as _;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 use holdfast_platform::clock;
 use holdfast_platform::mtls::grpc;
+use holdfast_platform::sync::lock;
 use holdfast_proto::v1;
 use tokio::sync::{Notify, oneshot, watch};
 
@@ -21,10 +22,6 @@ use super::reminder::Reminder;
 use crate::config::Config;
 use crate::control::observer::{Input, Observer, ObserverConfig};
 use crate::effect::{Delivery, Effect, NodeOrder};
-use crate::jobs::archive::Archivist;
-use crate::jobs::backup::Conductor;
-use crate::jobs::reshard::drafts::Drafts;
-use crate::jobs::reshard::traffic::Traffic;
 use crate::metadata::Command;
 use crate::metadata::command::RecordFailover;
 use crate::time::now;
@@ -63,10 +60,6 @@ pub(crate) struct Sentinel {
     /// [`Observer::is_behind`].
     pub(crate) is_behind: watch::Sender<bool>,
     observer: Mutex<Observer>,
-    conductor: Mutex<Conductor>,
-    archivist: Mutex<Archivist>,
-    drafts: Mutex<Drafts>,
-    traffic: Mutex<Traffic>,
     operators: Mutex<BTreeMap<u64, Waiting>>,
     last_ticket: AtomicU64,
     counters: Mutex<Counters>,
@@ -88,10 +81,6 @@ impl Sentinel {
         };
         Self {
             observer: Mutex::new(Observer::new(now(), observer)),
-            conductor: Mutex::default(),
-            archivist: Mutex::default(),
-            drafts: Mutex::default(),
-            traffic: Mutex::default(),
             cluster_id,
             orders,
             config,
@@ -109,24 +98,6 @@ impl Sentinel {
 
     pub(crate) fn observer(&self) -> MutexGuard<'_, Observer> {
         lock(&self.observer)
-    }
-
-    /// Of the backup under way. Never to be locked before the observer.
-    pub(crate) fn conductor(&self) -> MutexGuard<'_, Conductor> {
-        lock(&self.conductor)
-    }
-
-    /// Of the logs' archive. Never to be locked before the observer.
-    pub(crate) fn archivist(&self) -> MutexGuard<'_, Archivist> {
-        lock(&self.archivist)
-    }
-
-    pub(crate) fn drafts(&self) -> MutexGuard<'_, Drafts> {
-        lock(&self.drafts)
-    }
-
-    pub(crate) fn traffic(&self) -> MutexGuard<'_, Traffic> {
-        lock(&self.traffic)
     }
 
     pub(crate) fn counters(&self) -> MutexGuard<'_, Counters> {
@@ -278,13 +249,6 @@ impl Sentinel {
         self.agreed_ms().unwrap_or_else(clock::wall_ms)
     }
 
-    /// Proposes a job's change. If that fails, its next step finds the change due again.
-    pub(crate) async fn propose(&self, command: Command) {
-        if let Err(error) = self.group.propose(command).await {
-            tracing::info!(%error, "change not made");
-        }
-    }
-
     /// The api address of the leader of the sentinels, if it is known.
     pub(crate) fn leader_addr(&self) -> Option<String> {
         let leader = self.group.published().leader?;
@@ -300,8 +264,4 @@ fn delivery(error: &tonic::Status) -> Delivery {
     // The addressee's own refusals have neither.
     let is_astray = error.source().is_some() || error.metadata().contains_key(grpc::NODE_HEADER);
     if is_astray { Delivery::Astray } else { Delivery::Arrived }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

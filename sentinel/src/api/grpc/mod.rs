@@ -1,6 +1,7 @@
 //! The `Sentinel` gRPC service. Any member serves the topology and the history; everything that
 //! changes or judges goes to the leader, whose address a follower puts into its refusal.
 
+mod instances;
 pub(crate) mod roles;
 mod statuses;
 mod turns;
@@ -14,7 +15,7 @@ use std::time::Duration;
 use holdfast_platform::clock;
 use holdfast_platform::config_file::{same_secret, to_hex};
 use holdfast_platform::mtls::Role;
-use holdfast_proto::ids::{NodeId, ProxyId, RaftId, SentinelId, ShardId};
+use holdfast_proto::ids::{InstanceId, NodeId, ProxyId, RaftId, SentinelId, ShardId};
 use holdfast_proto::sentinel_client::LEADER_HINT;
 use holdfast_proto::v1;
 use holdfast_proto::v1::sentinel_server::Sentinel as Api;
@@ -40,9 +41,11 @@ use crate::reports;
 use crate::schedule::dry_run;
 use crate::schedule::plans::Wanted;
 use crate::server::certificates;
+use crate::server::instance::{Instance, Instances};
 use crate::server::jobs::backup;
 use crate::server::recall::{Inquiry, OPERATOR};
 use crate::server::shared::Sentinel;
+use instances::Scope;
 use turns::{Turn, Turns};
 
 /// Settings in one request; Redis has some 200 parameters.
@@ -65,6 +68,9 @@ const LEADERLESS_MAX: Duration = Duration::from_secs(5);
 
 pub(crate) struct Service {
     sentinel: Arc<Sentinel>,
+    instances: Arc<Instances>,
+    /// Held from the check of a change that reserves memory to its outcome.
+    reserving: tokio::sync::Mutex<()>,
     began: Instant,
     turns: Turns,
 }
@@ -72,8 +78,15 @@ pub(crate) struct Service {
 type Answer<T> = Result<Response<T>, Status>;
 
 impl Service {
-    pub(crate) fn new(sentinel: Arc<Sentinel>) -> Self {
-        Self { sentinel, began: Instant::now(), turns: Turns::new() }
+    pub(crate) fn new(instances: Arc<Instances>) -> Self {
+        let sentinel = Arc::clone(&instances.sentinel);
+        Self {
+            sentinel,
+            instances,
+            reserving: Default::default(),
+            began: Instant::now(),
+            turns: Turns::new(),
+        }
     }
 
     fn check(&self, secret: &[u8]) -> Result<(), Status> {
@@ -121,9 +134,14 @@ impl Service {
     }
 
     /// The same for what may change users or passwords.
-    async fn propose_checked(&self, author: String, command: Command) -> Result<Outcome, Status> {
+    async fn propose_checked(
+        &self,
+        instance: &Instance,
+        author: String,
+        command: Command,
+    ) -> Result<Outcome, Status> {
         let turn = self.turn_for(&command).await?;
-        self.propose_in(turn, author, command).await
+        self.propose_in(turn, instance, author, command).await
     }
 
     async fn turn_for(&self, command: &Command) -> Result<Turn, Status> {
@@ -134,11 +152,13 @@ impl Service {
     async fn propose_in(
         &self,
         turn: Turn,
+        instance: &Instance,
         author: String,
         command: Command,
     ) -> Result<Outcome, Status> {
         let group = self.sentinel.group.clone();
-        group.published().metadata.check_users(&command).map_err(|it| refusal(&it))?;
+        instance.published().metadata.check_users(&command).map_err(|it| refusal(&it))?;
+        let command = command.of_instance(instance.id);
         self.check_not_waiting(&command)?;
         // The change goes on though its asker gives up, and so does its turn.
         let outcome = tokio::spawn(async move {
@@ -302,7 +322,8 @@ impl Api for Service {
         let turn = self.turn_for(&command).await?;
         // Again in its turn: the nodes of a new cluster register at the same time.
         self.check_architecture(&node)?;
-        let Outcome::NodeRegistered { id } = self.propose_in(turn, String::new(), command).await?
+        let Outcome::NodeRegistered { id } =
+            self.propose_in(turn, &self.instances.default(), String::new(), command).await?
         else {
             return Err(Status::internal("registration gave no id"));
         };
@@ -325,6 +346,7 @@ impl Api for Service {
         &self,
         request: Request<v1::RegisterProxyRequest>,
     ) -> Answer<v1::RegisterProxyReply> {
+        let scope = Scope::of(&request);
         let request = request.into_inner();
         self.check_cluster(&request.secret, &request.cluster_id)?;
         self.check_leader()?;
@@ -334,7 +356,7 @@ impl Api for Service {
         let Outcome::ProxyRegistered { id, workers } = self.propose(command).await? else {
             return Err(Status::internal("registration gave no id"));
         };
-        let topology = Some(self.sentinel.topology_seen());
+        let topology = scope.show(self.sentinel.topology_seen());
         Ok(Response::new(v1::RegisterProxyReply { proxy_id: id, workers, topology }))
     }
 
@@ -344,10 +366,11 @@ impl Api for Service {
         &self,
         request: Request<v1::WatchTopologyRequest>,
     ) -> Answer<Self::WatchTopologyStream> {
-        let shown = if roles::comes_from(&request, Role::Node) {
-            roles::for_node
-        } else {
-            std::convert::identity
+        let scope = Scope::of(&request);
+        let is_node = roles::comes_from(&request, Role::Node);
+        // A node that missed a shard would remove its replica.
+        let shown = move |topology| {
+            if is_node { Some(roles::for_node(topology)) } else { scope.show(topology) }
         };
         let request = request.into_inner();
         self.check_cluster(&request.secret, &request.cluster_id)?;
@@ -388,7 +411,12 @@ impl Api for Service {
         let known = topology.proxies.iter().any(|proxy| proxy.id == id);
         self.sentinel.step(Input::Proxy(ProxyId(id)));
         self.sentinel.sight.certificates.note_proxy(id, request.tls, request.clients_expiry_s);
-        self.sentinel.traffic().hear(clock::monotonic(), ProxyId(id), request.traffic);
+        self.instances.default().traffic().hear(clock::monotonic(), ProxyId(id), request.traffic);
+        for (instance, traffic) in request.instance_traffic {
+            if let Some(instance) = self.instances.get(InstanceId(instance)) {
+                instance.traffic().hear(clock::monotonic(), ProxyId(id), Some(traffic));
+            }
+        }
         for seen in request.failovers {
             let amend = Command::AmendFailover(AmendFailover { seen: Some(seen) });
             if let Err(error) = self.sentinel.group.propose(amend).await {
@@ -444,6 +472,7 @@ impl Api for Service {
     }
 
     async fn status(&self, request: Request<v1::StatusRequest>) -> Answer<v1::StatusReply> {
+        let scope = Scope::of(&request);
         self.check(&request.into_inner().secret)?;
         // Without any leader this sentinel's own view is better than none, once it has one; or at least what it waits
         // for, if that lasts.
@@ -463,29 +492,48 @@ impl Api for Service {
             let own = sentinels.iter_mut().filter(|s| s.sentinel == self.sentinel.config.id);
             own.for_each(|own| OPERATOR.clone_into(&mut own.waits_for));
         }
-        let mut resharding = self.sentinel.observer().resharding();
+        let (instance, topology) = (self.instance(&scope)?, self.sentinel.topology_seen());
+        let resharded = topology.resharding.as_ref().filter(|_| scope.is_installation());
+        let resharded = resharded.map_or(instance.id, |resharding| InstanceId(resharding.instance));
+        let mut resharding = self.sentinel.observer().resharding(resharded);
         let mut copies = self.sentinel.observer().copies();
         self.sentinel.name_nodes(resharding.iter_mut().map(|it| &mut it.trouble));
         self.sentinel.name_nodes(copies.iter_mut().map(|it| &mut it.progress));
-        let traffic = Some(self.sentinel.traffic().report(clock::monotonic()));
-        Ok(Response::new(v1::StatusReply {
-            traffic,
-            resharding,
-            topology: Some(self.sentinel.topology_seen()),
+        let others =
+            if scope.is_installation() { self.instances.all().split_off(1) } else { Vec::new() };
+        let whole = v1::StatusReply {
+            topology: Some(topology),
             nodes: self.sentinel.node_statuses(),
             sentinels,
             proxies: self.sentinel.proxy_statuses(),
             certificates: self.sentinel.certificate_statuses(),
             copies,
             sentinel_leader: self.sentinel.group.published().leader.unwrap_or(SentinelId(0)).0,
-            backups: backup::status(&self.sentinel),
+            instance_backups: others
+                .iter()
+                .filter_map(|it| Some((it.id.0, backup::status(it)?)))
+                .collect(),
+            ..Default::default()
+        };
+        let shown = if scope.is_installation() { Some(whole) } else { whole.view(instance.id) };
+        let shown = shown.ok_or_else(|| refusal(&Rejection::UnknownInstance))?;
+        let traffic = Some(instance.traffic().report(clock::monotonic()));
+        Ok(Response::new(v1::StatusReply {
+            traffic,
+            resharding,
+            backups: backup::status(&instance),
+            ..shown
         }))
     }
 
     async fn events(&self, request: Request<v1::EventsRequest>) -> Answer<v1::EventsReply> {
+        let scope = Scope::of(&request);
         let request = request.into_inner();
         self.check(&request.secret)?;
-        let Published { metadata, topology, .. } = self.sentinel.group.published();
+        let Published { metadata, topology, .. } = match scope.is_installation() {
+            true => self.sentinel.group.published(),
+            false => self.instance(&scope)?.published(),
+        };
         let events = metadata.events_after(request.after_id, request.limit as usize);
         let events = events.map(|event| reports::named_event(&topology, event)).collect();
         Ok(Response::new(v1::EventsReply { events }))
@@ -583,40 +631,39 @@ impl Api for Service {
     }
 
     async fn set_plan(&self, request: Request<v1::SetPlanRequest>) -> Answer<v1::SetPlanReply> {
+        let scope = Scope::of(&request);
         let request = request.into_inner();
         self.check(&request.secret)?;
         self.check_leader()?;
-        let (mut reply, topology) = {
-            let observer = self.sentinel.observer();
-            (dry_run::plan(observer.view(), &request), Arc::clone(&observer.view().topology))
-        };
+        let _reserving = self.reserving.lock().await;
+        let instance = self.instance(&scope)?;
+        let view = instance.view();
+        let mut reply = dry_run::plan(&view, &request);
         self.sentinel.name_nodes(reply.steps.iter_mut().chain(&mut reply.obstacles));
         if !reply.obstacles.is_empty() || request.dry_run {
             return Ok(Response::new(reply));
         }
-        let wanted = Wanted::of(&topology, &request).map_err(Status::invalid_argument)?;
-        // With what the last order has changed, which the view may not have yet.
-        let spec = self.sentinel.group.published().topology.spec.clone().unwrap_or_default();
-        for command in wanted.commands(&spec) {
-            self.propose_for(request.author.clone(), command).await?;
+        let wanted = Wanted::of(&view.topology, &request).map_err(Status::invalid_argument)?;
+        for command in wanted.commands(&view.topology.spec.clone().unwrap_or_default()) {
+            self.propose_for(request.author.clone(), command.of_instance(instance.id)).await?;
         }
         Ok(Response::new(reply))
     }
 
     async fn reshard(&self, request: Request<v1::ReshardRequest>) -> Answer<v1::ReshardReply> {
+        let scope = Scope::of(&request);
         let request = request.into_inner();
         self.check(&request.secret)?;
         self.check_leader()?;
-        let mut reply = v1::ReshardReply::default();
+        let (instance, mut reply) = (self.instance(&scope)?, v1::ReshardReply::default());
         let mut step = request.order.as_ref().and_then(plan::steering);
-        if step.is_none()
-            && self.sentinel.group.published().topology.last_reshard_nonce == Some(request.nonce)
+        if step.is_none() && instance.published().topology.last_reshard_nonce == Some(request.nonce)
         {
             reply.steps.push("the resharding has begun".to_owned());
         } else if step.is_none() {
-            match crate::server::jobs::reshard::make_plan(&self.sentinel, &request).await {
+            match crate::server::jobs::reshard::make_plan(&instance, &request).await {
                 Ok(Some(begin)) => {
-                    reply.steps = plan::describe(self.sentinel.observer().view(), &begin);
+                    reply.steps = plan::describe(&instance.view(), &begin);
                     step = Some(ReshardStep::Begin(begin));
                 }
                 Ok(None) => {}
@@ -625,7 +672,7 @@ impl Api for Service {
         }
         self.sentinel.name_nodes(reply.steps.iter_mut().chain(&mut reply.obstacles));
         if let Some(step) = step.filter(|_| !request.dry_run) {
-            self.propose_for(request.author, step.into()).await?;
+            self.propose_for(request.author, Command::from(step).of_instance(instance.id)).await?;
         }
         Ok(Response::new(reply))
     }
@@ -679,6 +726,7 @@ impl Api for Service {
         &self,
         request: Request<v1::SetSettingsRequest>,
     ) -> Answer<v1::SetSettingsReply> {
+        let scope = Scope::of(&request);
         roles::check_settings(&request)?;
         let request = request.into_inner();
         self.check(&request.secret)?;
@@ -695,14 +743,17 @@ impl Api for Service {
         let settings: BTreeMap<String, String> = request.settings.into_iter().collect();
         let has_rules =
             settings.keys().any(|it| it.eq_ignore_ascii_case(holdfast_proto::placement::SETTING));
+        let has_maxmemory = settings.keys().any(|name| name.eq_ignore_ascii_case("maxmemory"));
         let change = Command::SetSettings(SetSettings { settings });
-        let turn = self.turn_for(&change).await?;
+        let (instance, turn) = (self.instance(&scope)?, self.turn_for(&change).await?);
+        let _reserving = if has_maxmemory { Some(self.reserving.lock().await) } else { None };
+        self.check_reservation(&instance, &change)?;
         // A resharding that begins from here on has the record refused.
-        if has_rules && self.sentinel.group.published().topology.shards.len() > 1 {
+        if has_rules && instance.published().topology.shards.len() > 1 {
             let text = "with several shards, co-location rules change by moving keys: use `holdfast colocation set`";
             return Err(Status::invalid_argument(text));
         }
-        self.propose_in(turn, request.author, change).await?;
+        self.propose_in(turn, &instance, request.author, change).await?;
         let version = self.sentinel.group.published().topology.version;
         Ok(Response::new(v1::SetSettingsReply { version }))
     }
@@ -711,6 +762,7 @@ impl Api for Service {
         &self,
         request: Request<v1::ChangeUsersRequest>,
     ) -> Answer<v1::ChangeUsersReply> {
+        let scope = Scope::of(&request);
         let request = request.into_inner();
         self.check(&request.secret)?;
         if request.changes.len() > SETTINGS_MAX {
@@ -718,15 +770,16 @@ impl Api for Service {
             return Err(Status::invalid_argument(text));
         }
         let change = Command::ChangeUsers(ChangeUsers { changes: request.changes });
-        self.propose_checked(request.author, change).await?;
+        self.propose_checked(&*self.instance(&scope)?, request.author, change).await?;
         let version = self.sentinel.group.published().topology.version;
         Ok(Response::new(v1::ChangeUsersReply { version }))
     }
 
     async fn access(&self, request: Request<v1::AccessRequest>) -> Answer<v1::AccessReply> {
+        let scope = Scope::of(&request);
         self.check(&request.into_inner().secret)?;
         self.check_leader()?;
-        let metadata = self.sentinel.group.published().metadata;
+        let metadata = self.instance(&scope)?.published().metadata;
         let operators = metadata.access().operators().to_vec();
         let credentials = metadata.access().credentials().to_vec();
         let groups = metadata.access().groups.clone();
@@ -738,14 +791,16 @@ impl Api for Service {
         &self,
         request: Request<v1::ChangeAccessRequest>,
     ) -> Answer<v1::ChangeAccessReply> {
+        let scope = Scope::of(&request);
         let request = request.into_inner();
         self.check(&request.secret)?;
         let change = request.change.unwrap_or_default();
-        for step in self.sentinel.group.published().metadata.steps_before(&change) {
+        let instance = self.instance(&scope)?;
+        for step in instance.published().metadata.steps_before(&change) {
             let before = Command::ChangeAccess(v1::AccessChange { step: Some(step) });
-            self.propose_checked(request.author.clone(), before).await?;
+            self.propose_checked(&instance, request.author.clone(), before).await?;
         }
-        self.propose_checked(request.author, Command::ChangeAccess(change)).await?;
+        self.propose_checked(&instance, request.author, Command::ChangeAccess(change)).await?;
         Ok(Response::new(v1::ChangeAccessReply {}))
     }
 
@@ -753,24 +808,51 @@ impl Api for Service {
         &self,
         request: Request<v1::BeginBackupRequest>,
     ) -> Answer<v1::BeginBackupReply> {
+        let scope = Scope::of(&request);
         let request = request.into_inner();
         self.check(&request.secret)?;
         let nonce = request.nonce;
         let step = Some(BackupStep::Begin(BeginBackup { nonce, due_ms: 0 }));
-        self.propose_for(request.author, Command::Backup(BackupChange { step })).await?;
-        let metadata = self.sentinel.group.published().metadata;
+        let instance = self.instance(&scope)?;
+        self.propose_for(
+            request.author,
+            Command::Backup(BackupChange { step }).of_instance(instance.id),
+        )
+        .await?;
+        let metadata = instance.published().metadata;
         let backup = metadata.backups().by_nonce(nonce).cloned();
         Ok(Response::new(v1::BeginBackupReply { backup }))
     }
 
     async fn backups(&self, request: Request<v1::BackupsRequest>) -> Answer<v1::BackupsReply> {
+        let scope = Scope::of(&request);
         self.check(&request.into_inner().secret)?;
         self.check_leader()?;
-        let mut backups = self.sentinel.group.published().metadata.backups().all().to_vec();
-        let mut progress = self.sentinel.conductor().progress();
+        let instance = self.instance(&scope)?;
+        let mut backups = instance.published().metadata.backups().all().to_vec();
+        let mut progress = instance.conductor().progress();
         self.sentinel.name_nodes(backups.iter_mut().map(|it| &mut it.error));
         self.sentinel.name_nodes(progress.iter_mut().map(|it| &mut it.trouble));
         Ok(Response::new(v1::BackupsReply { backups, progress }))
+    }
+
+    async fn create_instance(
+        &self,
+        request: Request<v1::CreateInstanceRequest>,
+    ) -> Answer<v1::CreateInstanceReply> {
+        self.check(&request.get_ref().secret)?;
+        Ok(Response::new(v1::CreateInstanceReply {
+            id: self.create(request.into_inner()).await?.0,
+        }))
+    }
+
+    async fn delete_instance(
+        &self,
+        request: Request<v1::DeleteInstanceRequest>,
+    ) -> Answer<v1::DeleteInstanceReply> {
+        self.check(&request.get_ref().secret)?;
+        self.delete(request.into_inner()).await?;
+        Ok(Response::new(v1::DeleteInstanceReply {}))
     }
 
     async fn introduce(
@@ -835,7 +917,7 @@ impl Api for Service {
 async fn feed(
     mut published: watch::Receiver<Published>,
     mut sent: u64,
-    shown: fn(v1::Topology) -> v1::Topology,
+    shown: impl Fn(v1::Topology) -> Option<v1::Topology>,
     to: mpsc::Sender<Result<v1::Topology, Status>>,
 ) {
     let mut leaderless_since = None;
@@ -844,7 +926,8 @@ async fn feed(
             let Ok(room) = to.reserve().await else { return };
             let topology = Arc::clone(&published.borrow_and_update().topology);
             sent = topology.version;
-            room.send(Ok(shown((*topology).clone())));
+            let Some(topology) = shown((*topology).clone()) else { return };
+            room.send(Ok(topology));
         }
         leaderless_since = match published.borrow().leader {
             Some(_) => None,
@@ -870,9 +953,12 @@ fn refusal(rejection: &Rejection) -> Status {
         Rejection::UnknownNode(_)
         | Rejection::UnknownShard(_)
         | Rejection::UnknownReplica { .. }
+        | Rejection::UnknownInstance
         | Rejection::UnknownProxy(_)
         | Rejection::UnknownFailover { .. } => Status::not_found(text),
-        Rejection::AlreadyFounded | Rejection::ShardsExist => Status::already_exists(text),
+        Rejection::AlreadyFounded | Rejection::ShardsExist | Rejection::InstanceExists(_) => {
+            Status::already_exists(text)
+        }
         Rejection::WrongInstance { .. } | Rejection::AnotherCluster => {
             Status::permission_denied(text)
         }

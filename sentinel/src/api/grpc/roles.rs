@@ -43,7 +43,7 @@ pub(crate) fn check_drain(request: &Request<v1::DrainNodeRequest>) -> Result<(),
 
 /// The topology without passwords and their hashes, which a node has no use for.
 pub(crate) fn for_node(mut topology: v1::Topology) -> v1::Topology {
-    if let Some(spec) = &mut topology.spec {
+    for spec in topology.specs_mut() {
         spec.password.clear();
         spec.users.clear();
     }

@@ -32,6 +32,6 @@ pub(super) async fn one(State(desk): State<Arc<Desk>>, Path(id): Path<String>) -
 async fn all(desk: &Desk) -> Result<Vec<Job>, Problem> {
     let backups = desk.sentinels.backups().await?;
     let status = desk.catch_up().await?;
-    let metadata = desk.group.published().metadata;
+    let metadata = desk.published().metadata;
     Ok(jobs::all(&status, &backups, metadata.events_after(0, 0)))
 }

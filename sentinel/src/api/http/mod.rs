@@ -30,6 +30,7 @@ use holdfast_platform::config_file::to_hex;
 use holdfast_platform::http;
 use holdfast_platform::mtls::{Mtls, Role, grpc};
 use holdfast_platform::tls::{TlsFiles, TlsSettings};
+use holdfast_proto::ids::InstanceId;
 use holdfast_proto::internal;
 use holdfast_proto::sentinel_client::SentinelClient;
 use holdfast_proto::v1::{AccessReply, ClusterSpec, OperatorRole, StatusReply, Topology};
@@ -38,6 +39,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use super::history::History;
 use crate::config::{Config, Dashboard};
 use crate::metadata::Metadata;
+use crate::raft::group::Published;
 use crate::server::raft::handle::MetadataGroup;
 use answer::Problem;
 
@@ -68,6 +70,11 @@ pub(crate) struct Desk {
 }
 
 impl Desk {
+    /// The dashboard and the API are about the instance `default`.
+    fn published(&self) -> Published {
+        self.group.published().view(InstanceId::DEFAULT).unwrap_or_default()
+    }
+
     /// As this sentinel has it, which is the newest but for some milliseconds.
     fn spec(&self) -> ClusterSpec {
         self.group.published().topology.spec.clone().unwrap_or_default()

@@ -80,7 +80,7 @@ async fn whole_status(desk: &Desk) -> Result<(StatusReply, Topology), Problem> {
 
 /// `?after=ID&last=N`: of this sentinel's own history, so also without the others.
 async fn events(State(desk): State<Arc<Desk>>, RawQuery(query): RawQuery) -> Answer {
-    let Published { metadata, topology, .. } = desk.group.published();
+    let Published { metadata, topology, .. } = desk.published();
     let last = number(query.as_deref(), "last")?.unwrap_or(ENTRIES) as usize;
     let after = number(query.as_deref(), "after")?.unwrap_or(0);
     let report = |event| reports::event(&reports::named_event(&topology, event));

@@ -52,7 +52,7 @@ impl Balancer {
         let next = job
             .filter(|job| job.purpose.starts_with(AUTOMATIC) && !job.paused && !job.aborted)
             .and_then(|job| Some((job.nonce, job.transfers.first()?)))
-            .filter(|_| !view.backing_up);
+            .filter(|_| !view.is_backing_up());
         let is_served = next.is_some_and(|(_, next)| serves(next.from()) && serves(next.to()));
         let next = next.map(|(nonce, next)| (nonce, next.first));
         if std::mem::replace(&mut self.next, next) != next {

@@ -14,6 +14,7 @@ pub mod drafts;
 mod ending;
 pub mod load;
 mod mover;
+mod movers;
 mod orders;
 pub mod plan;
 pub mod rules;
@@ -24,3 +25,4 @@ pub mod traffic;
 pub mod weights;
 
 pub use mover::Mover;
+pub use movers::Movers;

@@ -162,7 +162,7 @@ impl Mover {
         job: &v1::Resharding,
         out: &mut Vec<Effect>,
     ) -> Option<ReshardStep> {
-        if view.backing_up {
+        if view.is_backing_up() {
             return self.wait(now, "a backup is under way".to_owned());
         }
         let Some(next) = job.transfers.first().filter(|_| !job.aborted) else {
@@ -286,7 +286,7 @@ impl Mover {
         }
         // Clients may have taken the room since it began.
         let bursts = weights::burst(view, &copy.grown(view), self.code_bytes).is_some();
-        if job.paused || job.aborted || view.backing_up || bursts || !copy.can_go_on(view) {
+        if job.paused || job.aborted || view.is_backing_up() || bursts || !copy.can_go_on(view) {
             copy.fail();
             return Some(ReshardStep::AbortMove(open.id));
         }

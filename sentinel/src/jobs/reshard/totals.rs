@@ -18,6 +18,18 @@ pub struct Totals {
 }
 
 impl Totals {
+    pub(super) fn plus(mut self, other: Self) -> Self {
+        for ((_, count), (_, more)) in self.freezes_within.iter_mut().zip(other.freezes_within) {
+            *count += more;
+        }
+        Self {
+            bytes: self.bytes + other.bytes,
+            freezes: self.freezes + other.freezes,
+            frozen: self.frozen + other.frozen,
+            ..self
+        }
+    }
+
     pub(super) fn note_freeze(&mut self, lasted: Duration) {
         self.freezes += 1;
         self.frozen += lasted;

@@ -77,7 +77,7 @@ impl Round<'_> {
             .find_map(|learner| away(learner).or_else(|| drained(learner)))
             .or_else(|| places(shard).find_map(away))
             .or_else(|| places(shard).find_map(drained))
-            .or_else(|| (places(shard).count() < view.replicas_wanted()).then_some(Need::More))
+            .or_else(|| (places(shard).count() < view.replicas_wanted(shard)).then_some(Need::More))
             .or_else(|| may_improve.then(|| improve::better_zone(view, shard))?.map(Need::Zone))
             .or_else(|| places(shard).find(relieved).map(Need::Memory))
             .or_else(|| may_improve.then(|| improve::for_store(view, shard))?.map(Need::Store))
@@ -113,7 +113,7 @@ impl Round<'_> {
         // Otherwise the learner would be dropped there, and added again.
         let meets_need = match need {
             Need::Zone(_) => {
-                !shares_zone(view, shard, need, node) && !self.overcommit.is_full(node)
+                !shares_zone(view, shard, need, node) && !self.overcommit.is_full(node, shard)
             }
             Need::Memory(old) => suits(view, shard, old.raft_id(), node),
             Need::Store(old) => {
@@ -133,7 +133,7 @@ impl Round<'_> {
         let (view, node) = (self.view, learner.node());
         let status = view.status_of(shard, learner);
         let is_roomier = |other| {
-            !self.overcommit.is_full(other)
+            !self.overcommit.is_full(other, shard)
                 && (!shares_zone(view, shard, need, other) || shares_zone(view, shard, need, node))
         };
         if self.absences.is_overdue(node)

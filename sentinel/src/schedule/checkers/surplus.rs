@@ -62,7 +62,7 @@ pub(super) fn voter(round: &mut Round<'_>, shard: &ShardInfo) -> Option<Decision
 }
 
 pub(super) fn has_surplus(view: &ClusterView, shard: &ShardInfo) -> bool {
-    (1..places(shard).count()).contains(&view.replicas_wanted())
+    (1..places(shard).count()).contains(&view.replicas_wanted(shard))
 }
 
 fn least_missed<'a>(

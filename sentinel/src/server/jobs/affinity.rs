@@ -19,7 +19,7 @@ use crate::jobs::reshard::weights::Weights;
 use crate::jobs::reshard::{plan, rules};
 use crate::metadata::resharding::ReshardStep;
 use crate::raft::group::Published;
-use crate::server::shared::Sentinel;
+use crate::server::instance::Instance;
 
 const LOOK_EVERY: Duration = Duration::from_secs(3);
 /// Slots that have automatic rules are weighed at every so many looks: once a minute.
@@ -33,10 +33,10 @@ pub(super) struct AutomaticRules {
 }
 
 impl Job for AutomaticRules {
-    async fn step(&mut self, sentinel: &Arc<Sentinel>, _: &Published) -> Next {
+    async fn step(&mut self, instance: &Arc<Instance>, _: &Published) -> Next {
         self.looks += 1;
-        if let Some(now_ms) = sentinel.agreed_ms().filter(|ms| self.pace.allows(*ms)) {
-            match review(sentinel, now_ms, self.looks.is_multiple_of(LOOKS_PER_WEIGHING)).await {
+        if let Some(now_ms) = instance.sentinel.agreed_ms().filter(|ms| self.pace.allows(*ms)) {
+            match review(instance, now_ms, self.looks.is_multiple_of(LOOKS_PER_WEIGHING)).await {
                 Ok(true) => self.pace.note(now_ms),
                 Ok(false) => {}
                 Err(reason) => tracing::debug!(reason, "the co-location rules stay as they are"),
@@ -47,11 +47,11 @@ impl Job for AutomaticRules {
 }
 
 /// Whether a change has begun.
-async fn review(sentinel: &Sentinel, now_ms: u64, weighs_all: bool) -> Result<bool, String> {
-    if !may_move_unasked(sentinel.observer().view(), now_ms) {
+async fn review(instance: &Instance, now_ms: u64, weighs_all: bool) -> Result<bool, String> {
+    if !may_move_unasked(&instance.view(), now_ms) {
         return Ok(false);
     }
-    let view = sentinel.observer().view().clone();
+    let view = instance.view();
     let (present, settings) = (rules::present(&view.topology), view.topology.settings());
     // An operator has aborted that change, and is to say how it ends.
     if present.rules().iter().any(|rule| rule.is_partial() && !rule.is_automatic) {
@@ -61,11 +61,11 @@ async fn review(sentinel: &Sentinel, now_ms: u64, weighs_all: bool) -> Result<bo
         (present.completed(), Bounds::of(settings.maxmemory, view.topology.shards.len()));
     let automatic = wanted.rules().iter().filter(|rule| rule.is_automatic && weighs_all);
     for slot in automatic.map(|rule| rule.slot).collect::<BTreeSet<_>>() {
-        if weigh(sentinel, &view, &wanted, slot).await? > bounds.kept {
+        if weigh(instance, &view, &wanted, slot).await? > bounds.kept {
             wanted = affinity::dissolve(&wanted, slot);
         }
     }
-    let wanted = with_habits(sentinel, &view, wanted, bounds).await?;
+    let wanted = with_habits(instance, &view, wanted, bounds).await?;
     let request = v1::ReshardRequest {
         order: Some(Order::SetRules(wanted.describe())),
         bytes_per_second: settings.rebalance_rate,
@@ -76,24 +76,24 @@ async fn review(sentinel: &Sentinel, now_ms: u64, weighs_all: bool) -> Result<bo
         return Ok(false);
     };
     plan.resharding.purpose.insert_str(0, AUTOMATIC);
-    record(sentinel, ReshardStep::Begin(plan)).await.map(|()| true)
+    record(instance, ReshardStep::Begin(plan)).await.map(|()| true)
 }
 
 /// `rules`, and those for the keys that keep meeting and fit.
 pub(crate) async fn with_habits(
-    sentinel: &Sentinel,
+    instance: &Instance,
     view: &ClusterView,
     mut rules: Placement,
     bounds: Bounds,
 ) -> Result<Placement, String> {
-    sentinel.traffic().obstacle(&view.topology).map_or(Ok(()), Err)?;
-    let habits = sentinel.traffic().habits();
+    instance.traffic().obstacle(&view.topology).map_or(Ok(()), Err)?;
+    let habits = instance.traffic().habits();
     for habit in habits {
         let Some((joined, slot)) = affinity::join(&rules, &habit) else { continue };
-        if weigh(sentinel, view, &joined, slot).await? <= bounds.joined {
+        if weigh(instance, view, &joined, slot).await? <= bounds.joined {
             rules = joined;
         } else {
-            sentinel.traffic().note_too_large(habit);
+            instance.traffic().note_too_large(habit);
         }
     }
     Ok(rules)
@@ -101,11 +101,11 @@ pub(crate) async fn with_habits(
 
 /// The rules that an operator's order leads to, unless a shard lacks the room for them.
 pub(crate) async fn for_operator(
-    sentinel: &Sentinel,
+    instance: &Instance,
     view: &ClusterView,
     text: &str,
 ) -> Result<Placement, String> {
-    sentinel.traffic().obstacle(&view.topology).map_or(Ok(()), Err)?;
+    instance.traffic().obstacle(&view.topology).map_or(Ok(()), Err)?;
     let (mut wanted, present) =
         (Placement::parse(text)?.completed(), rules::present(&view.topology));
     if view.topology.settings().rebalance_rate > 0 {
@@ -117,7 +117,7 @@ pub(crate) async fn for_operator(
     for slot in added.map(|rule| rule.slot).collect::<BTreeSet<_>>() {
         let Some(home) = rules::owner(&view.topology, slot) else { continue };
         let bytes: &mut u64 = coming.entry(home.id).or_default();
-        let parts = weigh_by_shard(sentinel, view, &wanted, slot).await?;
+        let parts = weigh_by_shard(instance, view, &wanted, slot).await?;
         *bytes += parts.iter().filter(|(shard, _)| *shard != home.id()).map(bytes_of).sum::<u64>();
         rules::check_room(view, home, *bytes)?;
     }
@@ -126,12 +126,12 @@ pub(crate) async fn for_operator(
 
 /// The bytes that a slot would have under these rules, unless that is about to change.
 async fn weigh(
-    sentinel: &Sentinel,
+    instance: &Instance,
     view: &ClusterView,
     rules: &Placement,
     slot: Slot,
 ) -> Result<u64, String> {
-    let parts = weigh_by_shard(sentinel, view, rules, slot).await?;
+    let parts = weigh_by_shard(instance, view, rules, slot).await?;
     if parts.iter().any(|(_, reply)| reply.filling) {
         return Err("a restore or import has not finished".to_owned());
     }
@@ -143,7 +143,7 @@ fn bytes_of((_, reply): &(ShardId, v1::OrderReply)) -> u64 {
 }
 
 async fn weigh_by_shard(
-    sentinel: &Sentinel,
+    instance: &Instance,
     view: &ClusterView,
     rules: &Placement,
     slot: Slot,
@@ -151,7 +151,7 @@ async fn weigh_by_shard(
     let silent = |shard| format!("no primary of shard {shard:#} answers: see `holdfast status`");
     let mut parts = Vec::new();
     for question in Weights::questions_about(view, slot, &rules.describe()).map_err(silent)? {
-        parts.push((question.shard, ask(sentinel, &question).await.map_err(silent)?));
+        parts.push((question.shard, ask(instance, &question).await.map_err(silent)?));
     }
     Ok(parts)
 }

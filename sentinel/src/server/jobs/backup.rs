@@ -5,7 +5,7 @@ use crate::jobs::backup::{Answer, Content, Order, Task};
 use crate::metadata::Command;
 use crate::metadata::backups::{BackupChange, BackupStep};
 use crate::raft::group::Published;
-use crate::server::shared::Sentinel;
+use crate::server::instance::Instance;
 use holdfast_platform::clock;
 use holdfast_proto::v1;
 use std::sync::Arc;
@@ -24,26 +24,26 @@ const LOSSES: [&str; 2] = ["shard-restoring", "shard-refounded"];
 pub(super) struct Backups;
 
 impl Job for Backups {
-    async fn step(&mut self, sentinel: &Arc<Sentinel>, group: &Published) -> Next {
+    async fn step(&mut self, instance: &Arc<Instance>, group: &Published) -> Next {
         if group.metadata.backups().under_way().is_none() {
-            if let Some(begin) = due(sentinel, group) {
-                sentinel.propose(begin).await;
+            if let Some(begin) = due(instance, group) {
+                instance.propose(begin).await;
             }
             return Next::Within(SCHEDULE_EVERY);
         }
         // No other move begins before the backup has ended.
         if group.topology.slot_move.is_none() {
-            conduct(sentinel, group).await;
+            conduct(instance, group).await;
         }
         Next::Within(LOOK_EVERY)
     }
 }
 
-fn due(sentinel: &Sentinel, group: &Published) -> Option<Command> {
-    let now_ms = sentinel.agreed_ms().filter(|_| group.topology.has_store())?;
+fn due(instance: &Instance, group: &Published) -> Option<Command> {
+    let now_ms = instance.sentinel.agreed_ms().filter(|_| group.topology.has_store())?;
     let settings = group.topology.settings();
     let backups = group.metadata.backups();
-    let after_gap = sentinel.archivist().backup_after_gap(backups, now_ms);
+    let after_gap = instance.archivist().backup_after_gap(backups, now_ms);
     // Neither the archived log nor a shard's last backup leads across a resharding.
     let is_kept =
         settings.backup_log_interval > 0 || settings.backup_schedule.next_due_ms(now_ms).is_some();
@@ -56,11 +56,11 @@ fn due(sentinel: &Sentinel, group: &Published) -> Option<Command> {
 }
 
 /// `None`: there is nowhere to store any.
-pub(crate) fn status(sentinel: &Sentinel) -> Option<v1::BackupStatus> {
-    let group = sentinel.group.published();
+pub(crate) fn status(instance: &Instance) -> Option<v1::BackupStatus> {
+    let group = instance.published();
     let settings = group.topology.settings();
-    let now_ms = sentinel.unix_ms();
-    let (backups, archivist) = (group.metadata.backups(), sentinel.archivist());
+    let now_ms = instance.sentinel.unix_ms();
+    let (backups, archivist) = (group.metadata.backups(), instance.archivist());
     let (log_until_ms, mut log_trouble) = archivist.status();
     if log_trouble.is_empty() && archivist.delays_backup(backups, now_ms) {
         "there were so many gaps today that the backup behind the last one waits; `holdfast backup create` makes it now"
@@ -72,53 +72,49 @@ pub(crate) fn status(sentinel: &Sentinel) -> Option<v1::BackupStatus> {
     })
 }
 
-async fn conduct(sentinel: &Arc<Sentinel>, group: &Published) {
-    let end = {
-        let observer = sentinel.observer();
-        sentinel.conductor().heed_restarts(observer.view())
-    };
+async fn conduct(instance: &Arc<Instance>, group: &Published) {
+    let view = instance.view();
+    let end = instance.conductor().heed_restarts(&view);
     if let Some(end) = end {
-        return sentinel.propose(end).await;
+        return instance.propose(end).await;
     }
-    let orders = {
-        let observer = sentinel.observer();
-        sentinel.conductor().step(clock::monotonic(), group.metadata.backups(), observer.view())
-    };
+    let orders = instance.conductor().step(clock::monotonic(), group.metadata.backups(), &view);
     for order in orders {
-        let sentinel = Arc::clone(sentinel);
+        let instance = Arc::clone(instance);
         tokio::spawn(async move {
             let answer =
-                carry_out(&sentinel, &order).await.unwrap_or_else(|status| Answer::Failed {
+                carry_out(&instance, &order).await.unwrap_or_else(|status| Answer::Failed {
                     lasting: status.code() == Code::FailedPrecondition,
                     reason: status.message().to_owned(),
                 });
-            let command = sentinel.conductor().answered(clock::monotonic(), &order, answer);
+            let command = instance.conductor().answered(clock::monotonic(), &order, answer);
             if let Some(command) = command {
-                sentinel.propose(command).await;
+                instance.propose(command).await;
             }
         });
     }
 }
 
-async fn carry_out(sentinel: &Sentinel, order: &Order) -> Result<Answer, Status> {
+async fn carry_out(instance: &Instance, order: &Order) -> Result<Answer, Status> {
     match &order.task {
         Task::Shard { backup, shard, primary, min_index, content } => {
-            if sentinel.observer().view().has_missed_moves(*shard) {
+            if instance.view().has_missed_moves(*shard) {
                 let text = "it runs on data directories from before its slots moved";
                 return Err(Status::failed_precondition(text));
             }
             let min_index = match min_index {
                 Some(index) => *index,
                 None => {
-                    sentinel
+                    instance
+                        .sentinel
                         .orders
-                        .served_index(&sentinel.known_addressee(*primary)?, *shard)
+                        .served_index(&instance.sentinel.known_addressee(*primary)?, *shard)
                         .await?
                         .index
                 }
             };
-            let node = sentinel.known_addressee(order.node)?;
-            let epoch = sentinel.observer().view().shard(*shard).map(|shard| shard.slots_epoch);
+            let node = instance.sentinel.known_addressee(order.node)?;
+            let epoch = instance.view().shard(*shard).map(|shard| shard.slots_epoch);
             let mut request = v1::StoreShardRequest {
                 backup: backup.clone(),
                 shard: shard.0,
@@ -132,7 +128,7 @@ async fn carry_out(sentinel: &Sentinel, order: &Order) -> Result<Answer, Status>
                     (request.tail_of, request.tail_until_ms) = (Some(*of.clone()), *until_ms);
                 }
             }
-            let reply = sentinel.orders.store_shard(&node, request).await?;
+            let reply = instance.sentinel.orders.store_shard(&node, request).await?;
             Ok(match reply.part {
                 Some(part) => Answer::Stored(Box::new(part)),
                 None => {
@@ -142,8 +138,8 @@ async fn carry_out(sentinel: &Sentinel, order: &Order) -> Result<Answer, Status>
             })
         }
         Task::Manifest { backup, databases } => {
-            let node = sentinel.known_addressee(order.node)?;
-            let group = sentinel.group.published();
+            let node = instance.sentinel.known_addressee(order.node)?;
+            let group = instance.published();
             let settings = group.topology.settings();
             // An old one may be the last that can be restored.
             let keep = (!group.metadata.backups().is_damaged()).then_some(v1::KeepBackups {
@@ -152,7 +148,7 @@ async fn carry_out(sentinel: &Sentinel, order: &Order) -> Result<Answer, Status>
                 months: settings.backup_keep_months,
                 moments: settings.backup_log_interval > 0,
             });
-            let now_ms = sentinel.unix_ms();
+            let now_ms = instance.sentinel.unix_ms();
             let last_good_ms = group.metadata.backups().last_good_ms();
             let is_loss = |event: &v1::Event| {
                 event.time_ms >= last_good_ms && LOSSES.contains(&event.kind.as_str())
@@ -160,12 +156,13 @@ async fn carry_out(sentinel: &Sentinel, order: &Order) -> Result<Answer, Status>
             let request = v1::StoreManifestRequest {
                 backup: Some(backup.clone()),
                 databases: *databases,
+                instance: instance.id.0,
                 keep,
                 configuration: Some(super::configuration::of(&group, now_ms)),
                 follows_loss: group.metadata.events_after(0, 0).any(is_loss),
                 ..Default::default()
             };
-            sentinel.orders.store_manifest(&node, request).await?;
+            instance.sentinel.orders.store_manifest(&node, request).await?;
             Ok(Answer::ManifestStored)
         }
     }

@@ -3,7 +3,7 @@
 
 use super::runner::{Job, Next};
 use crate::raft::group::Published;
-use crate::server::shared::Sentinel;
+use crate::server::instance::Instance;
 use holdfast_proto::v1;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,7 @@ const PAUSE: Duration = Duration::from_secs(5);
 
 /// What backups hold of the metadata.
 pub(crate) fn of(group: &Published, time_ms: u64) -> v1::Configuration {
-    let v1::ClusterSpec { password, users, settings, .. } =
+    let v1::ClusterSpec { password, users, settings, instance, .. } =
         group.topology.spec.clone().unwrap_or_default();
     let access = group.metadata.access();
     v1::Configuration {
@@ -21,7 +21,7 @@ pub(crate) fn of(group: &Published, time_ms: u64) -> v1::Configuration {
         password,
         users,
         settings,
-        operators: access.operators().to_vec(),
+        operators: if instance == 0 { access.operators().to_vec() } else { Vec::new() },
         credentials: access.credentials().to_vec(),
         groups: access.groups.clone(),
         ..Default::default()
@@ -36,7 +36,7 @@ pub(super) struct ConfigurationArchive {
 }
 
 impl Job for ConfigurationArchive {
-    async fn step(&mut self, sentinel: &Arc<Sentinel>, group: &Published) -> Next {
+    async fn step(&mut self, instance: &Arc<Instance>, group: &Published) -> Next {
         let topology = &group.topology;
         let interval = Duration::from_secs(topology.settings().backup_log_interval);
         let archives = topology.has_store() && !topology.shards.is_empty() && !interval.is_zero();
@@ -45,7 +45,7 @@ impl Job for ConfigurationArchive {
             self.archived = present;
             return Next::OnChange;
         }
-        match archive(sentinel, group, self.failures).await {
+        match archive(instance, group, self.failures).await {
             Ok(()) => *self = Self { archived: present, failures: 0 },
             Err(reason) => {
                 // A store that is away is in the status already, for the log's sake.
@@ -60,10 +60,13 @@ impl Job for ConfigurationArchive {
 }
 
 /// After each failure another node is asked.
-async fn archive(sentinel: &Sentinel, group: &Published, failures: u32) -> Result<(), String> {
-    let node =
-        sentinel.node_with_store(&group.topology, failures).ok_or("no node with a store is up")?;
-    let changed = of(group, sentinel.unix_ms());
-    let archived = sentinel.orders.archive_configuration(&node, changed).await;
+async fn archive(instance: &Instance, group: &Published, failures: u32) -> Result<(), String> {
+    let node = instance
+        .sentinel
+        .node_with_store(&group.topology, failures)
+        .ok_or("no node with a store is up")?;
+    let changed = of(group, instance.sentinel.unix_ms());
+    let archived =
+        instance.sentinel.orders.archive_configuration(&node, instance.id, changed).await;
     archived.map(drop).map_err(|status| status.message().to_owned())
 }

@@ -5,7 +5,7 @@ use crate::metadata::Command;
 use crate::metadata::backups::{BackupChange, BackupStep, VerifiedBackup};
 use crate::metadata::command::RecordEvent;
 use crate::raft::group::Published;
-use crate::server::shared::Sentinel;
+use crate::server::instance::Instance;
 use holdfast_platform::clock;
 use holdfast_proto::v1;
 use std::error::Error as _;
@@ -29,19 +29,19 @@ pub(super) struct Drills {
 }
 
 impl Job for Drills {
-    async fn step(&mut self, sentinel: &Arc<Sentinel>, group: &Published) -> Next {
+    async fn step(&mut self, instance: &Arc<Instance>, group: &Published) -> Next {
         if let Some(pause) = self.retry_at.checked_sub(clock::monotonic()) {
             return Next::After(pause);
         }
-        let node = || sentinel.node_with_store(&group.topology, self.refusals);
-        let Some((id, node)) = due(sentinel, group).and_then(|id| Some((id, node()?))) else {
+        let node = || instance.sentinel.node_with_store(&group.topology, self.refusals);
+        let Some((id, node)) = due(instance, group).and_then(|id| Some((id, node()?))) else {
             return Next::Within(LOOK_EVERY);
         };
-        match sentinel.orders.verify_backup(&node, &id).await {
+        match instance.sentinel.orders.verify_backup(&node, instance.id, &id).await {
             Ok(v1::VerifyBackupReply { damage }) => {
                 *self = Self::default();
                 let step = Some(BackupStep::Verify(VerifiedBackup { id, damage }));
-                sentinel.propose(Command::Backup(BackupChange { step })).await;
+                instance.propose(Command::Backup(BackupChange { step })).await;
             }
             Err(status) => {
                 let reason = status.message();
@@ -57,7 +57,7 @@ impl Job for Drills {
                         text,
                         ..Default::default()
                     };
-                    sentinel.propose(Command::RecordEvent(event)).await;
+                    instance.propose(Command::RecordEvent(event)).await;
                 }
                 self.retry_at =
                     clock::monotonic() + RETRY_AFTER * (1 << (self.failures - 1).min(4));
@@ -67,16 +67,16 @@ impl Job for Drills {
     }
 
     /// The failures stay: an election must not have a drill that ends its node tried again at once.
-    fn end(&mut self, _: &Arc<Sentinel>) {}
+    fn end(&mut self, _: &Arc<Instance>) {}
 }
 
 /// The id of the backup that is to be drilled.
-fn due(sentinel: &Sentinel, group: &Published) -> Option<String> {
+fn due(instance: &Instance, group: &Published) -> Option<String> {
     let backups = group.metadata.backups();
     let is_possible = group.topology.has_store() && backups.under_way().is_none();
-    let backup = backups.unverified(sentinel.agreed_ms().filter(|_| is_possible)?)?;
+    let backup = backups.unverified(instance.sentinel.agreed_ms().filter(|_| is_possible)?)?;
     // A drill needs the log up to the backup.
-    let (log_until_ms, log_trouble) = sentinel.archivist().status();
+    let (log_until_ms, log_trouble) = instance.archivist().status();
     let awaits_log = log_trouble.is_empty() && (1..backup.ended_ms).contains(&log_until_ms);
     (!awaits_log).then(|| backup.id.clone())
 }

@@ -11,16 +11,36 @@ pub(crate) mod reshard;
 mod runner;
 mod survey;
 
-use super::shared::Sentinel;
+use super::instance::{Instance, Instances};
 use runner::spawn;
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use tokio::task::JoinSet;
 
-pub(crate) fn start(sentinel: &Arc<Sentinel>) {
-    spawn::<backup::Backups>(sentinel);
-    spawn::<drill::Drills>(sentinel);
-    spawn::<archive::LogArchive>(sentinel);
-    spawn::<configuration::ConfigurationArchive>(sentinel);
-    spawn::<rebalance::Rebalance>(sentinel);
-    spawn::<affinity::AutomaticRules>(sentinel);
-    spawn::<expiry::CredentialExpiry>(sentinel);
+/// Gives each instance its jobs, and ends those of deleted ones. Returns when the metadata group's thread has ended.
+pub(crate) async fn run(instances: Arc<Instances>) {
+    let mut published = instances.sentinel.group.watch();
+    let mut running = BTreeMap::new();
+    loop {
+        let jobs_of = |instance: Arc<Instance>| {
+            (instance.id, running.remove(&instance.id).unwrap_or_else(|| start(&instance)))
+        };
+        running = instances.all().into_iter().map(jobs_of).collect();
+        if published.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// They end when the set is dropped.
+fn start(instance: &Arc<Instance>) -> JoinSet<Option<()>> {
+    let mut tasks = JoinSet::new();
+    spawn::<backup::Backups>(instance, &mut tasks);
+    spawn::<drill::Drills>(instance, &mut tasks);
+    spawn::<archive::LogArchive>(instance, &mut tasks);
+    spawn::<configuration::ConfigurationArchive>(instance, &mut tasks);
+    spawn::<rebalance::Rebalance>(instance, &mut tasks);
+    spawn::<affinity::AutomaticRules>(instance, &mut tasks);
+    spawn::<expiry::CredentialExpiry>(instance, &mut tasks);
+    tasks
 }

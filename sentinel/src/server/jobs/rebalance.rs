@@ -6,7 +6,7 @@ use crate::jobs::reshard::balancer::Balancer;
 use crate::jobs::reshard::{load, plan};
 use crate::metadata::resharding::ReshardStep;
 use crate::raft::group::Published;
-use crate::server::shared::Sentinel;
+use crate::server::instance::Instance;
 use holdfast_proto::v1;
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,37 +21,37 @@ const LOAD_PERIOD: Duration = Duration::from_secs(20);
 pub(super) struct Rebalance(Option<Balancer>);
 
 impl Job for Rebalance {
-    async fn step(&mut self, sentinel: &Arc<Sentinel>, _: &Published) -> Next {
-        let Some((balancer, now_ms)) = self.0.as_mut().zip(sentinel.agreed_ms()) else {
+    async fn step(&mut self, instance: &Arc<Instance>, _: &Published) -> Next {
+        let Some((balancer, now_ms)) = self.0.as_mut().zip(instance.sentinel.agreed_ms()) else {
             self.0 = Some(Balancer::default());
             return Next::After(LOOK_EVERY);
         };
-        let gives_up = balancer.gives_up(sentinel.observer().view(), now_ms);
+        let gives_up = balancer.gives_up(&instance.view(), now_ms);
         if gives_up {
-            let aborted = record(sentinel, ReshardStep::Abort(())).await;
+            let aborted = record(instance, ReshardStep::Abort(())).await;
             tracing::warn!(?aborted, "the automatic rebalance makes no progress, and is aborted");
-        } else if let Err(reason) = begin(sentinel, balancer).await {
+        } else if let Err(reason) = begin(instance, balancer).await {
             tracing::info!(reason, "no automatic rebalance begins");
         }
         Next::After(LOOK_EVERY)
     }
 }
 
-fn due(sentinel: &Sentinel, balancer: &Balancer) -> Option<v1::ReshardRequest> {
-    let now_ms = sentinel.agreed_ms()?;
-    balancer.due(sentinel.observer().view(), now_ms)
+fn due(instance: &Instance, balancer: &Balancer) -> Option<v1::ReshardRequest> {
+    let now_ms = instance.sentinel.agreed_ms()?;
+    balancer.due(&instance.view(), now_ms)
 }
 
-async fn begin(sentinel: &Sentinel, balancer: &mut Balancer) -> Result<(), String> {
-    let Some(request) = due(sentinel, balancer) else { return Ok(()) };
+async fn begin(instance: &Instance, balancer: &mut Balancer) -> Result<(), String> {
+    let Some(request) = due(instance, balancer) else { return Ok(()) };
     let (view, weights) =
-        survey(sentinel, is_by_load(&request).then_some(LOAD_PERIOD), None).await?;
+        survey(instance, is_by_load(&request).then_some(LOAD_PERIOD), None).await?;
     let is_needless = is_by_load(&request) && !load::is_strained(&view.topology.shards, &weights);
     // It may have been switched off meanwhile.
-    if is_needless || due(sentinel, balancer).is_none() {
+    if is_needless || due(instance, balancer).is_none() {
         return Ok(());
     }
     let Some(plan) = plan::plan(&view, &request, &weights)? else { return Ok(()) };
     let plan = balancer.accept(&view, &weights, plan, request.nonce)?;
-    record(sentinel, ReshardStep::Begin(plan)).await
+    record(instance, ReshardStep::Begin(plan)).await
 }

@@ -8,7 +8,7 @@ use crate::jobs::reshard::balancer::AUTOMATIC;
 use crate::jobs::reshard::weights::Weights;
 use crate::jobs::reshard::{plan, rules};
 use crate::metadata::resharding::BeginResharding;
-use crate::server::shared::Sentinel;
+use crate::server::instance::Instance;
 use holdfast_platform::clock;
 use holdfast_proto::v1::reshard_request::Order;
 use holdfast_proto::{placement, v1};
@@ -20,32 +20,32 @@ const GLANCE: Duration = Duration::from_secs(2);
 
 /// For an operator. See [`plan::plan`].
 pub(crate) async fn make_plan(
-    sentinel: &Sentinel,
+    instance: &Instance,
     request: &v1::ReshardRequest,
 ) -> Result<Option<BeginResharding>, String> {
     if let Some(Order::ApplyPlan(id)) = request.order {
-        let view = idle_view(sentinel).await?;
-        let mut plan = sentinel.drafts().find(clock::monotonic(), &view, id)?;
-        let (view, weights) = survey(sentinel, None, plan.rules.as_deref()).await?;
+        let view = idle_view(instance).await?;
+        let mut plan = instance.drafts().find(clock::monotonic(), &view, id)?;
+        let (view, weights) = survey(instance, None, plan.rules.as_deref()).await?;
         plan::check_memory(&view, &plan, &weights)?;
         plan.resharding.nonce = request.nonce;
         return Ok(Some(plan));
     }
-    let view = idle_view(sentinel).await?;
+    let view = idle_view(instance).await?;
     if let Some(Order::SetRules(text)) = &request.order {
         let order =
-            Some(Order::SetRules(affinity::for_operator(sentinel, &view, text).await?.describe()));
+            Some(Order::SetRules(affinity::for_operator(instance, &view, text).await?.describe()));
         return plan::plan(
             &view,
             &v1::ReshardRequest { order, ..request.clone() },
             &Weights::default(),
         );
     }
-    let rules = rules_for_split(sentinel, &view, request).await;
+    let rules = rules_for_split(instance, &view, request).await;
     let former_rules =
         rules.as_ref().map(|_| placement::text_in(&view.topology).unwrap_or_default().to_owned());
     let (view, weights) =
-        survey(sentinel, is_by_load(request).then_some(GLANCE), rules.as_deref()).await?;
+        survey(instance, is_by_load(request).then_some(GLANCE), rules.as_deref()).await?;
     if rules.is_some() && view.topology.shards.len() > 1 {
         return Err("shards have been added meanwhile".to_owned());
     }
@@ -55,16 +55,16 @@ pub(crate) async fn make_plan(
         ..plan
     });
     if let Some(plan) = plan.as_ref().filter(|_| request.dry_run) {
-        sentinel.drafts().keep(clock::monotonic(), &view, plan.clone());
+        instance.drafts().keep(clock::monotonic(), &view, plan.clone());
     }
     Ok(plan)
 }
 
 /// The view once a resharding can begin. An automatic change of rules is short, so it is waited for.
-async fn idle_view(sentinel: &Sentinel) -> Result<ClusterView, String> {
+async fn idle_view(instance: &Instance) -> Result<ClusterView, String> {
     let deadline = Instant::now() + PATIENCE;
     loop {
-        let view = sentinel.observer().view().clone();
+        let view = instance.view();
         let is_short =
             |job: &v1::Resharding| job.rules.is_some() && job.purpose.starts_with(AUTOMATIC);
         if !view.topology.resharding.as_ref().is_some_and(is_short) || Instant::now() >= deadline {
@@ -76,7 +76,7 @@ async fn idle_view(sentinel: &Sentinel) -> Result<ClusterView, String> {
 
 /// The co-location rules that keep keys together which the first split would part. What fails here is made up for later.
 async fn rules_for_split(
-    sentinel: &Sentinel,
+    instance: &Instance,
     view: &ClusterView,
     request: &v1::ReshardRequest,
 ) -> Option<String> {
@@ -87,6 +87,6 @@ async fn rules_for_split(
     }
     let bounds = Bounds::of(settings.maxmemory, 1 + count as usize);
     let wanted =
-        affinity::with_habits(sentinel, view, present.clone().completed(), bounds).await.ok()?;
+        affinity::with_habits(instance, view, present.clone().completed(), bounds).await.ok()?;
     (wanted != present).then(|| wanted.describe())
 }

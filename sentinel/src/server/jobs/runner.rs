@@ -1,21 +1,22 @@
-//! Runs a job for as long as this sentinel leads.
+//! Runs a job of an instance for as long as this sentinel leads.
 //!
 //! What a job has decided is in the metadata. Its own fields are only hints, which a successor does without.
 
 use crate::raft::group::Published;
-use crate::server::shared::Sentinel;
-use holdfast_platform::beats::Alarm;
+use crate::server::instance::Instance;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
 
-pub(super) trait Job<Context = Arc<Sentinel>>: Default + Send + 'static {
+pub(super) trait Job<Context = Arc<Instance>>: Default + Send + 'static {
     /// Does what is due by this state of the metadata. It is not interrupted when the leadership ends: the metadata refuse
     /// what it proposes then.
-    fn step(&mut self, sentinel: &Context, group: &Published) -> impl Future<Output = Next> + Send;
+    fn step(&mut self, instance: &Context, group: &Published) -> impl Future<Output = Next> + Send;
 
     /// The leadership has ended. Others may lead before the next one, so what the job remembers is outdated.
-    fn end(&mut self, _sentinel: &Context) {
+    fn end(&mut self, _instance: &Context) {
         *self = Self::default();
     }
 }
@@ -30,13 +31,18 @@ pub(super) enum Next {
     OnChange,
 }
 
-pub(super) fn spawn<J: Job>(sentinel: &Arc<Sentinel>) {
-    tokio::spawn(run::<J, _>(Arc::clone(sentinel), sentinel.group.watch()));
+pub(super) fn spawn<J: Job>(instance: &Arc<Instance>, tasks: &mut JoinSet<Option<()>>) {
+    let view = |instance: &Arc<Instance>, _| instance.published();
+    tasks.spawn(run::<J, _>(Arc::clone(instance), instance.sentinel.group.watch(), view));
 }
 
-/// Returns when the metadata group's thread has ended.
-async fn run<J: Job<C>, C>(context: C, mut published: watch::Receiver<Published>) -> Option<()> {
-    let (mut job, mut alarm) = (J::default(), Alarm::new());
+/// Returns when the metadata group's thread has ended. `view` gives the job's part of what is published.
+async fn run<J: Job<C>, C>(
+    context: C,
+    mut published: watch::Receiver<Published>,
+    view: fn(&C, Published) -> Published,
+) -> Option<()> {
+    let mut job = J::default();
     loop {
         let term = published.wait_for(|group| group.leads).await.ok()?.term;
         let has_ended = |group: &Published| !group.leads || group.term != term;
@@ -45,14 +51,15 @@ async fn run<J: Job<C>, C>(context: C, mut published: watch::Receiver<Published>
             if has_ended(&group) {
                 break job.end(&context);
             }
+            let group = view(&context, group);
             match job.step(&context, &group).await {
                 Next::After(pause) => tokio::select! {
                     ended = published.wait_for(has_ended) => drop(ended.ok()?),
-                    () = alarm.sleep(pause) => {}
+                    () = sleep(pause) => {}
                 },
                 Next::Within(pause) => tokio::select! {
                     changed = published.changed() => changed.ok()?,
-                    () = alarm.sleep(pause) => {}
+                    () = sleep(pause) => {}
                 },
                 Next::OnChange => published.changed().await.ok()?,
             }
@@ -85,7 +92,7 @@ mod tests {
     async fn a_job_runs_while_this_sentinel_leads_and_begins_anew_in_each_term() {
         let (published, receiver) = watch::channel(Published::default());
         let (told, mut steps) = unbounded_channel();
-        let runner = tokio::spawn(run::<Counter, _>(told, receiver));
+        let runner = tokio::spawn(run::<Counter, _>(told, receiver, |_, group| group));
         for (term, leads, expected) in [
             (1, false, &[][..]),
             (2, true, &[(2, 1)]),

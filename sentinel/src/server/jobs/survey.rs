@@ -4,8 +4,9 @@ use crate::effect::NodeOrder;
 use crate::health::view::ClusterView;
 use crate::jobs::reshard::plan;
 use crate::jobs::reshard::weights::Weights;
+use crate::metadata::Command;
 use crate::metadata::resharding::ReshardStep;
-use crate::server::shared::Sentinel;
+use crate::server::instance::Instance;
 use holdfast_proto::ids::ShardId;
 use holdfast_proto::v1;
 use holdfast_proto::v1::reshard_request::Order;
@@ -22,17 +23,18 @@ pub(super) fn is_by_load(request: &v1::ReshardRequest) -> bool {
 
 /// What a plan is made of; with a `period`, the load during it too. `rules` are to hold instead of the present ones.
 pub(super) async fn survey(
-    sentinel: &Sentinel,
+    instance: &Instance,
     period: Option<Duration>,
     rules: Option<&str>,
 ) -> Result<(ClusterView, Weights), String> {
+    instance.sentinel.group.published().topology.check_no_other_resharding(instance.id)?;
     let deadline = Instant::now() + PATIENCE;
     loop {
-        let view = sentinel.observer().view().clone();
+        let view = instance.view();
         plan::obstacle(&view).map_or(Ok(()), Err)?;
         let weights = match period {
-            Some(period) => measure(sentinel, &view, period).await,
-            None => weigh(sentinel, &view, false, rules).await,
+            Some(period) => measure(instance, &view, period).await,
+            None => weigh(instance, &view, false, rules).await,
         };
         match weights {
             Ok(weights) => return Ok((view, weights)),
@@ -47,20 +49,20 @@ pub(super) async fn survey(
 }
 
 async fn measure(
-    sentinel: &Sentinel,
+    instance: &Instance,
     view: &ClusterView,
     period: Duration,
 ) -> Result<Weights, ShardId> {
     let begun = Instant::now();
-    let earlier = weigh(sentinel, view, true, None).await?;
+    let earlier = weigh(instance, view, true, None).await?;
     tokio::time::sleep(period).await;
     let period = begun.elapsed();
-    Ok(weigh(sentinel, view, false, None).await?.since(&earlier, period))
+    Ok(weigh(instance, view, false, None).await?.since(&earlier, period))
 }
 
 /// The error is a shard that does not tell.
 async fn weigh(
-    sentinel: &Sentinel,
+    instance: &Instance,
     view: &ClusterView,
     measure: bool,
     rules: Option<&str>,
@@ -72,25 +74,26 @@ async fn weigh(
         {
             rules.clone_into(&mut step.rules);
         }
-        weights.hear(&question, &ask(sentinel, &question).await?);
+        weights.hear(&question, &ask(instance, &question).await?);
     }
     Ok(weights)
 }
 
 pub(super) async fn ask(
-    sentinel: &Sentinel,
+    instance: &Instance,
     question: &NodeOrder,
 ) -> Result<v1::OrderReply, ShardId> {
-    let addr = sentinel.addressee(question.node).ok_or(question.shard)?;
-    let reply = sentinel.orders.order(&addr, question).await.ok().filter(|reply| reply.done);
+    let addr = instance.sentinel.addressee(question.node).ok_or(question.shard)?;
+    let reply =
+        instance.sentinel.orders.order(&addr, question).await.ok().filter(|reply| reply.done);
     reply.ok_or(question.shard)
 }
 
-pub(super) async fn record(sentinel: &Sentinel, step: ReshardStep) -> Result<(), String> {
-    let command = step.into();
-    if sentinel.awaits_operator(&command) {
+pub(super) async fn record(instance: &Instance, step: ReshardStep) -> Result<(), String> {
+    let command = Command::from(step).of_instance(instance.id);
+    if instance.sentinel.awaits_operator(&command) {
         return Ok(());
     }
-    let recorded = sentinel.group.propose(command).await;
+    let recorded = instance.sentinel.group.propose(command).await;
     recorded.map(drop).map_err(|error| error.to_string())
 }
