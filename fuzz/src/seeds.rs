@@ -109,6 +109,7 @@ pub fn frames() -> Vec<Vec<u8>> {
             worker: WorkerId(3),
             nested_calls: true,
             tracked_keys: true,
+            instance: holdfast_proto::ids::InstanceId(5),
             founding: Default::default(),
             node: holdfast_proto::ids::NodeId(4),
         },

@@ -13,7 +13,7 @@ use holdfast_platform::tcp::Patience;
 use holdfast_proto::frame::{
     LINK_VERSION, LINK_VERSION_MIN, RequestRef, Response, whole_frames_len,
 };
-use holdfast_proto::ids::{NodeId, WorkerId};
+use holdfast_proto::ids::{InstanceId, NodeId, WorkerId};
 use holdfast_proto::topology::Founding;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -56,6 +56,7 @@ pub struct Hello {
     nested_calls: bool,
     tracked_keys: bool,
     pub founding: Founding,
+    pub instance: InstanceId,
 }
 
 /// Accepts connections until the process stops, and passes them on to the threads that [serve](Greeted::serve) them.
@@ -203,6 +204,7 @@ pub fn take_hello(server: &Server, buffer: &mut BytesMut) -> anyhow::Result<Hell
         node: meant,
         nested_calls,
         tracked_keys,
+        instance,
     } = request
     else {
         anyhow::bail!("the first frame is not a hello");
@@ -218,7 +220,7 @@ pub fn take_hello(server: &Server, buffer: &mut BytesMut) -> anyhow::Result<Hell
     anyhow::ensure!(is_meant, "this is node {:#}", server.node);
     check_founding(&server.links, founding)?;
     let _ = buffer.split_to(len);
-    Ok(Hello { worker, version, nested_calls, tracked_keys, founding })
+    Ok(Hello { worker, version, nested_calls, tracked_keys, founding, instance })
 }
 
 /// Nodes, shards and slots epochs of two foundings have the same numbers: the worker would go by the slots and users of another cluster.

@@ -15,7 +15,7 @@ mod record;
 
 pub use record::*;
 
-use crate::ids::{NodeId, ShardId, Term, WorkerId};
+use crate::ids::{InstanceId, NodeId, ShardId, Term, WorkerId};
 use crate::slot::Slot;
 use crate::topology::Founding;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -97,6 +97,8 @@ pub enum Request {
         nested_calls: bool,
         /// Asks for [`Response::Tracked`].
         tracked_keys: bool,
+        /// The only one whose shards, channels and clients the link is about.
+        instance: InstanceId,
     },
     /// `record` is the encoded header and body ([`RecordHeader`]), not decoded here.
     Write {
@@ -290,6 +292,12 @@ pub fn put_moment(unix_ms: u64, out: &mut impl BufMut) {
     put_number(KIND_MOMENT, unix_ms, out);
 }
 
+/// From what follows a hello's `node`. Proxies that know no instances end before it.
+fn instance_of_hello(rest: &[u8]) -> InstanceId {
+    let id = rest.get(9..).and_then(<[u8]>::first_chunk);
+    id.map_or(InstanceId::DEFAULT, |id| InstanceId(u32::from_le_bytes(*id)))
+}
+
 /// Appends a frame whose body is one number.
 fn put_number(kind: u8, number: u64, out: &mut impl BufMut) {
     out.put_u32_le(1 + 8);
@@ -325,8 +333,9 @@ impl Request {
                 node,
                 nested_calls,
                 tracked_keys,
+                instance,
             } => {
-                out.put_u32_le(1 + 2 + 16 + 32 + 8 + 1 + 8 + 8 + 8 + 1);
+                out.put_u32_le(1 + 2 + 16 + 32 + 8 + 1 + 8 + 8 + 8 + 1 + 4);
                 out.put_u8(KIND_HELLO);
                 out.put_u16_le(*version);
                 out.put_slice(cluster_id);
@@ -338,6 +347,7 @@ impl Request {
                 out.put_u64_le(node.0);
                 out.put_u64_le((*nested_calls).into());
                 out.put_u8((*tracked_keys).into());
+                out.put_u32_le(instance.0);
             }
             Self::Write { shard, record } => {
                 out.put_u32_le((1 + 4 + record.len()) as u32);
@@ -379,6 +389,7 @@ impl Request {
                 nested_calls: body.starts_with(&1u64.to_le_bytes()),
                 // Those of the bridge end before this one.
                 tracked_keys: body.get(8) == Some(&1),
+                instance: instance_of_hello(&body),
             },
             KIND_WRITE => {
                 let shard = ShardId(u32::from_le_bytes(take(&mut body)?));
@@ -541,6 +552,7 @@ pub enum RequestRef<'a> {
         node: NodeId,
         nested_calls: bool,
         tracked_keys: bool,
+        instance: InstanceId,
     },
     /// `record` is a whole record: header and body.
     Write {
@@ -642,6 +654,7 @@ impl<'a> RequestRef<'a> {
                 nested_calls: body.starts_with(&1u64.to_le_bytes()),
                 // Those of the bridge end before this one.
                 tracked_keys: body.get(8) == Some(&1),
+                instance: instance_of_hello(body),
             },
             KIND_WRITE => {
                 let shard = ShardId(u32::from_le_bytes(*take_ref(&mut body)?));

@@ -358,6 +358,7 @@ impl Link {
             worker: WorkerId(worker),
             nested_calls: false,
             tracked_keys: false,
+            instance: holdfast_proto::ids::InstanceId::DEFAULT,
             founding: holdfast_proto::topology::Founding(founding),
             node: holdfast_proto::ids::NodeId(node),
         })?;

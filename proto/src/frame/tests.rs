@@ -28,6 +28,7 @@ fn requests() -> Vec<Request> {
             worker: WorkerId(5),
             nested_calls: true,
             tracked_keys: true,
+            instance: InstanceId(8),
             founding: Founding(6),
             node: NodeId(7),
         },

@@ -92,6 +92,7 @@ impl Link {
             node,
             nested_calls: true,
             tracked_keys: true,
+            instance: holdfast_proto::ids::InstanceId::DEFAULT,
         }
         .encode(&mut self.out);
     }
