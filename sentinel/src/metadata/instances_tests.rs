@@ -202,3 +202,18 @@ fn an_instance_that_only_the_nodes_remember_lets_nobody_in() {
     let user = User::parse(&spec(2).users["default"]).unwrap();
     assert!(!user.accepts(b"") && !user.accepts(b"of blog"));
 }
+
+#[test]
+fn no_change_leaves_a_user_of_an_instance_only_a_password_that_expires() {
+    let mut state = with_shop();
+    let rotation = v1::PasswordRotation {
+        user: "default".into(),
+        password: "second".into(),
+        keep_until_ms: 60_000,
+    };
+    let rotate = Command::ChangeAccess(v1::AccessChange { step: Some(Step::Rotate(rotation)) });
+    apply(&mut state, rotate.of_instance(SHOP)).unwrap();
+    let shop = state.view(SHOP).unwrap();
+    assert_eq!(shop.check_users(&set("requirepass", "third")), Ok(()));
+    assert!(shop.check_users(&set("requirepass", "of shop")).is_err());
+}

@@ -126,7 +126,7 @@ impl Metadata {
     }
 
     /// What the leader refuses of a change of users or passwords before it proposes that. Entries that are in a log already must
-    /// be applied as they were.
+    /// be applied as they were. To be asked of the instance's [view](Self::view).
     pub fn check_users(&self, command: &Command) -> Result<(), Rejection> {
         let may_lock_out = if let Command::ChangeAccess(change) = command {
             self.access.check(change)?;
@@ -141,7 +141,7 @@ impl Metadata {
         }
         let mut after = self.clone();
         // If it is refused, the log will say so.
-        let _ = after.apply(&LogRecord { command: Some(command.clone()), ..LogRecord::default() });
+        let _ = after.apply_here(command);
         let specs = [self, &after].map(|it| it.topology()?.spec.as_ref());
         let [Some(before), Some(after)] = specs else { return Ok(()) };
         if command.adds_rules() {

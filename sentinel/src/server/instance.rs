@@ -6,18 +6,18 @@ use crate::jobs::archive::Archivist;
 use crate::jobs::backup::Conductor;
 use crate::jobs::reshard::drafts::Drafts;
 use crate::jobs::reshard::traffic::Traffic;
-use crate::metadata::Command;
+use crate::metadata::{Command, Metadata};
 use crate::raft::group::Published;
 use holdfast_platform::sync::lock;
 use holdfast_proto::ids::InstanceId;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
 pub(crate) struct Instance {
     pub(crate) id: InstanceId,
     pub(crate) sentinel: Arc<Sentinel>,
-    /// Its view of what was published last.
-    cached: Mutex<Option<Published>>,
+    /// The installation's metadata, and its view of them.
+    cached: Mutex<(Weak<Metadata>, Option<Published>)>,
     conductor: Mutex<Conductor>,
     archivist: Mutex<Archivist>,
     drafts: Mutex<Drafts>,
@@ -29,10 +29,10 @@ impl Instance {
     pub(crate) fn published(&self) -> Published {
         let whole = self.sentinel.group.published();
         let mut cached = lock(&self.cached);
-        if cached.as_ref().is_none_or(|it| it.applied_index != whole.applied_index) {
-            *cached = whole.view(self.id);
+        if cached.0.as_ptr() != Arc::as_ptr(&whole.metadata) {
+            *cached = (Arc::downgrade(&whole.metadata), whole.view(self.id));
         }
-        cached.clone().map_or_default(|it| Published {
+        cached.1.clone().map_or_default(|it| Published {
             metadata: it.metadata,
             topology: it.topology,
             ..whole
