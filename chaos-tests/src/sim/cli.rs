@@ -59,6 +59,9 @@ pub struct SimArgs {
     /// Most commands have keys on several shards, and their proxies fail between the rounds.
     #[arg(long, group = "kind")]
     transactions: bool,
+    /// Instances are created, resharded and deleted beside that of the clients.
+    #[arg(long, group = "kind", conflicts_with = "archived")]
+    instances: bool,
     /// Machines lose power while the voters of a shard change.
     #[arg(long, group = "kind")]
     regroup: bool,
@@ -115,6 +118,7 @@ fn kind(args: &SimArgs) -> PlanKind {
         (args.reshard, PlanKind::Reshard),
         (args.rules, PlanKind::Rules),
         (args.transactions, PlanKind::Transactions),
+        (args.instances, PlanKind::Instances),
         (args.regroup, PlanKind::Regroup),
         (args.medley, PlanKind::Medley),
         (args.upgrade, PlanKind::Upgrade),

@@ -242,6 +242,8 @@ pub(crate) struct Clients {
     deadly: u64,
     /// `None`: any slot may be on any shard.
     shards: Option<u32>,
+    /// Their ids follow this one.
+    shard_before: u32,
     /// See [`Plan::across_percent`]; 0 if there is only ever one shard.
     across_percent: u64,
 }
@@ -281,6 +283,7 @@ impl Clients {
             publishing: plan.listeners > 0,
             deadly: 0,
             shards: plan.ambush_percent.is_none().then_some(plan.shards),
+            shard_before: plan.shards_before_home(),
             across_percent: if plan.shards > 1 || plan.ambush_percent.is_some() {
                 plan.across_percent
             } else {

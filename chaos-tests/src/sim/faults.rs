@@ -157,7 +157,8 @@ impl World {
             Fault::Drain { node, duty } => return self.order_drain(node, duty),
             Fault::Copies { copies } => return self.order_copies(copies),
             Fault::Rules { choice } => return self.order_rules(choice),
-            Fault::Reshard { choice } => return self.order_resharding(choice),
+            Fault::Reshard { choice } => return self.order_resharding(self.plan.home, choice),
+            Fault::Instances { choice } => return self.order_about_instances(choice),
             Fault::MachineLost { node } => return self.lose_machine(node),
             Fault::Build { node, level } => self.switch_build(node, level),
             Fault::Scene(ref scene) => return self.play(scene),
@@ -268,6 +269,7 @@ impl World {
                     && !is_ordered
                     && follows
                     && self.plan.shards == 1
+                    && !self.plan.has_instances
                     && self.plan.ambush_percent.is_none()
                     && self.plan.clocks == Clocks::WithinMargin
                     && heard < Duration::from_millis(150);

@@ -139,9 +139,10 @@ impl World {
 
     /// The proxy begins to serve.
     fn run_proxy(&mut self, at: usize, reply: v1::RegisterProxyReply) {
-        let (now, topology) = (self.now, Arc::new(reply.topology.unwrap_or_default()));
+        let (now, whole) = (self.now, Arc::new(reply.topology.unwrap_or_default()));
+        let topology = self.view_of_home(&whole);
         let proxy = &mut self.proxies[at];
-        proxy.topology = Arc::clone(&topology);
+        proxy.topology = whole;
         for (index, id) in reply.workers.iter().enumerate() {
             let config = CoreConfig {
                 cluster_id: CLUSTER,
@@ -198,13 +199,21 @@ impl World {
 
     /// A newer topology reaches a proxy.
     pub(crate) fn proxy_topology(&mut self, at: usize, topology: &Arc<v1::Topology>) {
+        self.proxies[at].topology = Arc::clone(topology);
+        if self.proxies[at].workers.is_empty() {
+            return;
+        }
+        let view = self.view_of_home(topology);
         let proxy = &mut self.proxies[at];
-        proxy.topology = Arc::clone(topology);
         let now = proxy.now(self.now);
         for worker in &mut proxy.workers {
-            worker.core.topology(Arc::clone(topology), now);
+            worker.core.topology(Arc::clone(&view), now);
         }
         self.settle_proxy(at);
+    }
+
+    fn view_of_home(&self, installation: &v1::Topology) -> Arc<v1::Topology> {
+        Arc::new(installation.view(self.plan.home).expect("proxies register when it exists"))
     }
 
     fn settle_proxy(&mut self, proxy: usize) {

@@ -16,6 +16,7 @@ pub mod cli;
 mod clients;
 mod deposed;
 mod faults;
+mod instances;
 mod links;
 mod machine;
 mod medley;

@@ -112,7 +112,13 @@ impl World {
     pub(crate) fn order_copies(&mut self, copies: u32) -> bool {
         let command = Command::SetPlan(SetPlan { copies, persistence: 0 });
         let wanted = v1::SetPlanRequest { copies, ..Default::default() };
-        self.order(|view| dry_run::plan(view, &wanted).obstacles, command)
+        let home = self.plan.home;
+        let obstacles = |view: &ClusterView| {
+            view.topology.view(home).map_or_default(|own| {
+                dry_run::plan(&view.of_instance(own.into()), &wanted).obstacles
+            })
+        };
+        self.order(obstacles, command.of_instance(home))
     }
 
     /// The machine never comes back. One at a time, and not one that is expected back.
@@ -177,14 +183,16 @@ impl World {
             }
             return Some(format!("node {} is drained", node.id));
         }
-        let wanted = topology.spec.as_ref().map_or(0, |spec| spec.replicas) as usize;
+        let wanted = |shard: &v1::ShardInfo| {
+            topology.spec_of(shard.instance()).map_or(0, |spec| spec.replicas) as usize
+        };
         let wrong = |shard: &&v1::ShardInfo| {
             let whole = |r: &v1::ReplicaInfo| r.role() == ReplicaRole::Voter;
-            shard.replicas.len() != wanted || !shard.replicas.iter().all(whole)
+            shard.replicas.len() != wanted(shard) || !shard.replicas.iter().all(whole)
         };
         let wrong = topology.shards.iter().find(wrong).filter(|_| !self.sentinels.is_empty())?;
         let replicas: Vec<_> = wrong.replicas.iter().map(|r| (r.raft_id, r.role())).collect();
-        let (shard, why) = (wrong.id, self.unequal().unwrap_or_default());
+        let (shard, wanted, why) = (wrong.id, wanted(wrong), self.unequal().unwrap_or_default());
         Some(format!(
             "shard {shard} is to have {wanted} copies: {replicas:?}, {:?}; {why}",
             wrong.recovery

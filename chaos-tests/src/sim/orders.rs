@@ -279,6 +279,9 @@ impl World {
                 },
             );
         }
+        if !self.has_home() {
+            return self.remind(Proc::Proxy(at), REFUSED_PAUSE, Rpc::RegisterAgain { attempt });
+        }
         let to = Proc::Sentinel(self.rng.below(self.sentinels.len() as u64) as usize);
         self.send(Proc::Proxy(at), to, Rpc::RegisterProxy { proxy: at, attempt, request });
         self.remind(Proc::Proxy(at), ATTEMPT, Rpc::RegisterAgain { attempt });

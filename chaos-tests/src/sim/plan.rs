@@ -6,6 +6,7 @@ use std::fmt;
 use std::ops::Range;
 use std::time::Duration;
 
+use holdfast_proto::ids::InstanceId;
 use holdfast_proto::rng::Rng;
 use holdfast_proto::v1::NodeDuty;
 
@@ -215,6 +216,10 @@ pub enum Fault {
     Reshard {
         choice: u64,
     },
+    /// An operator creates, reshards or deletes an instance without clients; which follows from the number and from what there is.
+    Instances {
+        choice: u64,
+    },
     /// An operator sets co-location rules, if there is only one shard: the keys that they concern exist.
     Rules {
         choice: u64,
@@ -269,6 +274,7 @@ impl Fault {
             Self::Replace { .. } => "replacement",
             Self::Drain { .. } => "drain",
             Self::Reshard { .. } => "resharding",
+            Self::Instances { .. } => "instances",
             Self::Rules { .. } => "co-location rules",
             Self::Copies { .. } => "number of copies",
             Self::MachineLost { .. } => "machine lost",
@@ -370,11 +376,13 @@ pub enum PlanKind {
     Weeks,
     /// [`Plan::transactions`].
     Transactions,
+    /// [`Plan::instances`].
+    Instances,
 }
 
 impl PlanKind {
     /// All of them.
-    pub const ALL: [Self; 16] = [
+    pub const ALL: [Self; 17] = [
         Self::Plain,
         Self::Staged,
         Self::Rush,
@@ -391,6 +399,7 @@ impl PlanKind {
         Self::Upgrade,
         Self::Weeks,
         Self::Transactions,
+        Self::Instances,
     ];
 
     /// What the seed stands for.
@@ -412,6 +421,7 @@ impl PlanKind {
             Self::Upgrade => Plan::upgrade(seed),
             Self::Weeks => Plan::weeks(seed),
             Self::Transactions => Plan::transactions(seed),
+            Self::Instances => Plan::instances(seed),
         };
         plan.lose_sentinels();
         plan
@@ -436,6 +446,7 @@ impl PlanKind {
             Self::Upgrade => " --upgrade",
             Self::Weeks => " --weeks",
             Self::Transactions => " --transactions",
+            Self::Instances => " --instances",
         }
     }
 }
@@ -445,6 +456,10 @@ impl PlanKind {
 pub struct Plan {
     pub seed: u64,
     pub nodes: usize,
+    /// There are others than `default`.
+    pub has_instances: bool,
+    /// The instance of the clients, which has `shards`.
+    pub home: InstanceId,
     pub shards: u32,
     pub replicas: usize,
     pub proxies: usize,
@@ -529,6 +544,8 @@ impl Plan {
         let mut plan = Self {
             seed,
             nodes,
+            has_instances: false,
+            home: InstanceId::DEFAULT,
             shards: if big { 1 + rng.below(3) as u32 } else { 1 + u32::from(rng.chance(25)) },
             replicas,
             proxies: 1 + usize::from(rng.chance(50)),

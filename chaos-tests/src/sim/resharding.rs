@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use holdfast_proto::ids::InstanceId;
 use holdfast_proto::migration::{SlotSet, slots};
 use holdfast_proto::rng::Rng;
 use holdfast_proto::slot::Slot;
@@ -10,6 +11,7 @@ use holdfast_proto::v1::move_step::Action;
 use holdfast_proto::v1::reshard_request::Order;
 use holdfast_sentinel::jobs::reshard::plan;
 use holdfast_sentinel::jobs::reshard::weights::Weights;
+use holdfast_sentinel::metadata::Command;
 use holdfast_sentinel::metadata::resharding::ReshardStep;
 
 use super::clients::TAGS;
@@ -104,11 +106,12 @@ fn draw_order(rng: &mut Rng, topology: &v1::Topology) -> Option<Order> {
 }
 
 impl World {
-    pub(crate) fn order_resharding(&mut self, choice: u64) -> bool {
+    pub(crate) fn order_resharding(&mut self, instance: InstanceId, choice: u64) -> bool {
         let (Some(leader), mut rng) = (self.leading_sentinel(), Rng::new(choice)) else {
             return false;
         };
         let step = self.sentinel_view(leader, |view| {
+            let view = &view.of_instance(view.topology.view(instance)?.into());
             let order = draw_order(&mut rng, &view.topology)?;
             plan::steering(&order).or_else(|| {
                 // Slowly, there are many pieces and much changes between them.
@@ -123,7 +126,7 @@ impl World {
             })
         });
         let Some(step) = step else { return false };
-        self.propose_to(leader, step.into());
+        self.propose_to(leader, Command::from(step).of_instance(instance));
         true
     }
 
@@ -228,7 +231,10 @@ impl World {
         let topology = self.newest_topology();
         if let Some(job) = &topology.resharding {
             if let Some(leader) = self.leading_sentinel().filter(|_| job.paused) {
-                self.propose_to(leader, ReshardStep::Pause(false).into());
+                self.propose_to(
+                    leader,
+                    Command::from(ReshardStep::Pause(false)).of_instance(InstanceId(job.instance)),
+                );
             }
             return Some(format!("slots still move: {:?} of {job:?}", topology.slot_move));
         }

@@ -29,6 +29,7 @@ use holdfast_sentinel::raft::group::{
 use holdfast_sentinel::time::Now;
 
 use super::CLUSTER;
+use super::instances::NODE_BYTES;
 use super::machine::Clock;
 use super::orders::Rpc;
 use super::plan::{Plan, Proc};
@@ -451,7 +452,7 @@ impl World {
             Effect::Propose(command) => {
                 let replaces = matches!(command, Command::ReplaceReplica(_));
                 self.totals.replaced += u64::from(replaces);
-                match &command {
+                match command.scoped().map_or(&command, |(_, inner)| inner) {
                     Command::RetireProxy(retired) => self.check_retirement(at, retired.proxy),
                     Command::SetLevel(raised) => self.check_level(raised.level),
                     Command::TakePlace(taken) => self.check_take_place(taken),
@@ -728,6 +729,8 @@ impl World {
             control_addr: format!("control:{id}"),
             metrics_addr: format!("metrics:{id}"),
             level: self.machines[id - 1].level.into(),
+            memory_bytes: if self.plan.has_instances { NODE_BYTES } else { 0 },
+            memory_pool: if self.plan.has_instances { id as u64 } else { 0 },
             ..Default::default()
         };
         let command = Command::RegisterNode(RegisterNode::new(node));

@@ -77,6 +77,15 @@ fn transactions_over_shards_keep_every_promise() {
 }
 
 #[test]
+fn instances_come_and_go_beside_that_of_the_clients() {
+    let found = search(7, 9, 1, 3, None, |seed| PlanKind::Instances.plan(seed));
+    assert_eq!(found.failures, [], "{}", found.summary());
+    for order in ["instance: create", "instance: delete"] {
+        assert!(found.totals.faults[order] > 0, "{}", found.summary());
+    }
+}
+
+#[test]
 fn replicas_that_are_repacked_keep_every_promise() {
     for kind in [PlanKind::Plain, PlanKind::Deadly] {
         let found = search(0, 2, 1, 3, None, |seed| kind.plan(seed).with_holes());

@@ -6,13 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_node::sim::Part;
-use holdfast_proto::ids::{LogIndex, ShardId};
+use holdfast_proto::ids::{InstanceId, LogIndex, ShardId};
 use holdfast_proto::rng::Rng;
 use holdfast_proto::v1;
 use holdfast_sentinel::metadata::Metadata;
 
 use super::archive::Archive;
 use super::clients::{Clients, Violations};
+use super::instances::INSTANCE_BYTES;
 use super::links::{Conn, Proxy, Seat};
 use super::machine::{Clock, Machine, ROOM};
 use super::oracle::{Oracle, Violation};
@@ -163,6 +164,8 @@ pub(crate) enum Event {
     Night {
         until: Duration,
     },
+    /// An operator asks for the clients' instance.
+    CreateHome,
     /// The logs are archived.
     Archive,
     Heal,
@@ -359,6 +362,7 @@ impl World {
         for night in self.plan.nights.clone() {
             self.at(night.start, Event::Night { until: night.end });
         }
+        self.create_home();
         if self.plan.archived {
             self.at(BOOT, Event::Archive);
         }
@@ -389,7 +393,7 @@ impl World {
         self.totals.elections = self.oracle.elections;
         self.totals.recoveries = self.oracle.losses.len() as u64;
         self.totals.lost = self.oracle.losses.iter().map(|loss| loss.entries as u64).sum();
-        let shards = 1..=self.plan.shards;
+        let shards = 1..=self.plan.shards_before_home() + self.plan.shards;
         self.totals.entries = shards.map(|s| self.oracle.committed(ShardId(s))).sum();
         if let Some(violation) = self.oracle.violation().cloned() {
             self.note(|| format!("VIOLATION: {}: {}", violation.invariant, violation.text));
@@ -535,6 +539,7 @@ impl World {
             Event::End { fault } => self.end(fault),
             Event::Start { proc } => self.start(proc),
             Event::Night { until } => self.now = until,
+            Event::CreateHome => self.create_home(),
             Event::Archive => self.archive_logs(),
             Event::Heal => self.heal(),
             Event::Settled => self.check_settled(),
@@ -631,7 +636,8 @@ impl World {
         let outside = || self.outside();
         let missing = self.clients.waiting().or_else(unconnected).or_else(unregistered);
         let missing = missing.or_else(outside).or_else(|| self.unequal());
-        let missing = missing.or_else(|| self.unfinished_transaction());
+        let missing =
+            missing.or_else(|| self.unfinished_transaction()).or_else(|| self.undeleted());
         missing.or_else(|| self.not_upgraded()).or_else(|| self.piled_up())
     }
 }
@@ -688,12 +694,18 @@ pub(crate) fn spec(plan: &Plan) -> v1::ClusterSpec {
         let names = ["replace-copy-after", "replace-vote-after"].map(str::to_owned);
         names.into_iter().zip([copy.to_string(), vote.to_string()])
     });
+    let maxmemory =
+        plan.has_instances.then(|| ("maxmemory".to_owned(), INSTANCE_BYTES.to_string()));
     v1::ClusterSpec {
-        shards: plan.shards,
+        shards: if plan.home == InstanceId::DEFAULT {
+            plan.shards
+        } else {
+            plan.shards_before_home()
+        },
         replicas: plan.replicas as u32,
         databases: 16,
         persistence: persistence as i32,
-        settings: patience.flatten().collect(),
+        settings: patience.flatten().chain(maxmemory).collect(),
         ..Default::default()
     }
 }

@@ -21,7 +21,7 @@ impl Clients {
                 self.listeners.note_outlived_loss(token);
             }
             let Some(tag) = op.ask.tag() else { continue };
-            let shard = self.shards.map(|shards| shard_of_tag(tag, shards));
+            let shard = self.shards.map(|shards| self.shard_before + shard_of_tag(tag, shards));
             let is_lost = |loss: &Loss| {
                 shard.is_none_or(|shard| loss.shard.0 == shard)
                     && op.returned >= loss.from
