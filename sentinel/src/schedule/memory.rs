@@ -78,7 +78,7 @@ fn least(topology: &v1::Topology, copies_on: impl Fn(&v1::NodeInfo) -> u64) -> O
 }
 
 /// By node, the bytes for data that no instance has reserved. `None`: one that has no limit reserves all.
-pub(super) fn unreserved(installation: &v1::Topology) -> Option<BTreeMap<NodeId, u64>> {
+pub(crate) fn unreserved(installation: &v1::Topology) -> Option<BTreeMap<NodeId, u64>> {
     let mut free: BTreeMap<_, _> =
         capacities(installation).map(|(node, bytes)| (node.id(), bytes)).collect();
     for shard in &installation.shards {
