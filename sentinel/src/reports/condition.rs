@@ -1,6 +1,7 @@
 //! What is wrong with a cluster, in words: what `status` says first.
 
-use super::{certificates, names};
+use super::{certificates, instances, names};
+use holdfast_proto::ids::InstanceId;
 use holdfast_proto::v1::{
     BackupStatus, NodeDuty, NodeHealth, ProxyInfo, ReplicaRole, ReplicaStatus, ShardInfo,
     StatusReply, Topology,
@@ -54,9 +55,18 @@ impl Report {
         self.condition = self.condition.max(condition);
         self.findings.push(text);
     }
+
+    /// Adds what `examine` finds in one instance.
+    fn add_about(&mut self, topology: &Topology, id: InstanceId, examine: impl FnOnce(&mut Self)) {
+        let mut own = Self::default();
+        examine(&mut own);
+        for text in own.findings {
+            self.add(own.condition, instances::about(topology, id, text));
+        }
+    }
 }
 
-/// `uris` are those that clients were given.
+/// Of a whole installation, or of one instance's view. `uris` are those that clients were given.
 pub fn examine(status: &StatusReply, topology: &Topology, uris: &[String]) -> Report {
     let mut report = Report::default();
     if topology.shards.is_empty() {
@@ -69,7 +79,17 @@ pub fn examine(status: &StatusReply, topology: &Topology, uris: &[String]) -> Re
         report.add(Condition::Down, text.to_owned());
     }
     for shard in &topology.shards {
-        examine_shard(status, topology, shard, &mut report);
+        report.add_about(topology, shard.instance(), |report| {
+            examine_shard(status, topology, shard, report)
+        });
+    }
+    for instance in &topology.instances {
+        if topology.spec_of(instance.id()).is_some_and(instances::is_incomplete) {
+            report.add(Condition::Degraded, instances::incomplete_text(&instance.name));
+        }
+        if let Some(backups) = status.instance_backups.get(&instance.id) {
+            report.add_about(topology, instance.id(), |report| examine_backups(backups, report));
+        }
     }
     // An entry without addresses is that of a node that is gone.
     for node in topology.nodes.iter().filter(|node| !node.link_addr.is_empty()) {
@@ -141,7 +161,9 @@ pub fn examine(status: &StatusReply, topology: &Topology, uris: &[String]) -> Re
             Some(_) => {}
         }
     }
-    examine_move(status, topology, &mut report);
+    let resharded = topology.resharding.as_ref().map(|resharding| InstanceId(resharding.instance));
+    let resharded = resharded.unwrap_or_else(|| topology.own_instance());
+    report.add_about(topology, resharded, |report| examine_move(status, topology, report));
     examine_proxies(status, topology, uris, &mut report);
     examine_sentinels(status, topology, &mut report);
     for text in certificates::findings(&status.certificates) {
@@ -373,8 +395,8 @@ pub fn duty_text(duty: NodeDuty) -> &'static str {
 mod tests {
     use super::*;
     use holdfast_proto::v1::{
-        Membership, NodeInfo, NodeStatus, ProxyInfo, ProxyStatus, ReplicaInfo, ReplicaOrigin,
-        SentinelInfo, SentinelStatus,
+        ClusterSpec, Instance, Membership, NodeInfo, NodeStatus, ProxyInfo, ProxyStatus,
+        ReplicaInfo, ReplicaOrigin, SentinelInfo, SentinelStatus,
     };
 
     fn cluster() -> (StatusReply, Topology) {
@@ -417,6 +439,36 @@ mod tests {
         }
         topology.shards.push(shard);
         (status, topology)
+    }
+
+    #[test]
+    fn an_installation_is_as_bad_as_its_worst_instance() {
+        let (mut status, mut topology) = cluster();
+        let spec = |instance, password: &str| {
+            Some(ClusterSpec { instance, password: password.to_owned(), ..Default::default() })
+        };
+        topology.spec = spec(0, "first");
+        let name = "shop".to_owned();
+        topology.instances.push(Instance { id: 1, name, spec: spec(1, "a"), ..Default::default() });
+        let damaged = BackupStatus { damage: "a bit".to_owned(), ..Default::default() };
+        status.instance_backups.insert(1, damaged);
+        let report = examine(&status, &topology, &[]);
+        assert_eq!(report.condition, Condition::Degraded);
+        assert!(report.findings[0].starts_with("instance shop: the last backup"), "{report:?}");
+
+        status.instance_backups.clear();
+        topology.shards.push(ShardInfo { id: 2, instance: 1, ..Default::default() });
+        let report = examine(&status, &topology, &[]);
+        assert_eq!(report.condition, Condition::Down);
+        assert_eq!(report.findings, ["instance shop: shard 2 has no primary"]);
+        status.topology = Some(topology.clone());
+        let health: Vec<_> =
+            instances::all(&status).iter().map(|it| (it.health, it.keys)).collect();
+        assert_eq!(health, [("healthy", Some(0)), ("down", None)]);
+
+        topology.shards.pop();
+        topology.instances[0].spec = spec(1, instances::INCOMPLETE_PASSWORD_PREFIX);
+        assert_eq!(examine(&status, &topology, &[]).findings, [instances::incomplete_text("shop")]);
     }
 
     #[test]

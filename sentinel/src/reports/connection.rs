@@ -1,17 +1,30 @@
 //! How clients connect.
 
 use holdfast_proto::acl::User;
+use holdfast_proto::instance;
 use holdfast_proto::v1::{ClusterSpec, Topology};
+
+use super::instances::is_incomplete;
 
 /// Stands for a password of which only the hash is known.
 pub const UNKNOWN_PASSWORD: &str = "PASSWORD";
 
-/// The URI of each proxy for a user. An empty password: none is needed.
+/// For a user of an instance who needs none: without a password, clients do not send the name that chooses the instance.
+const ANY_PASSWORD: &str = "nopass";
+
+/// The name and password with which a user of the topology's own instance logs in. An empty password: none is needed.
+pub fn login<'a>(topology: &Topology, user: &str, password: &'a str) -> (String, &'a str) {
+    let name = instance::login(topology.own_name(), user);
+    let password = if password.is_empty() && name != user { ANY_PASSWORD } else { password };
+    (name, password)
+}
+
+/// The URI of each proxy for a user of the topology's own instance. An empty password: none is needed.
 pub fn uris(topology: &Topology, user: &str, password: Option<&str>) -> Vec<String> {
-    let password = password.unwrap_or(UNKNOWN_PASSWORD);
+    let (user, password) = login(topology, user, password.unwrap_or(UNKNOWN_PASSWORD));
     let credentials = match password {
         "" => String::new(),
-        _ => format!("{}:{}@", percent_encode(user), percent_encode(password)),
+        _ => format!("{}:{}@", percent_encode(&user), percent_encode(password)),
     };
     let mut uris: Vec<String> = Vec::new();
     for proxy in &topology.proxies {
@@ -25,14 +38,17 @@ pub fn uris(topology: &Topology, user: &str, password: Option<&str>) -> Vec<Stri
     uris
 }
 
-/// The password of the user `default`, unless a client has set it: then only its hash is known.
+/// The password of the user `default`, unless a client has set it: then only its hash is known. That of an incomplete instance is
+/// not told.
 pub fn known_password(spec: &ClusterSpec) -> Option<&str> {
     let accepts = |password: &str| match spec.users.get("default") {
         Some(rules) => User::parse(rules)
             .is_ok_and(|user| user.accepts(&holdfast_proto::text::bytes(password))),
         None => spec.password == password,
     };
-    [spec.password.as_str(), ""].into_iter().find(|password| accepts(password))
+    [spec.password.as_str(), ""]
+        .into_iter()
+        .find(|password| !is_incomplete(spec) && accepts(password))
 }
 
 /// Everything but letters, digits and `-._~` as `%XX`.

@@ -1,13 +1,21 @@
 //! Entries of the history.
 
+use holdfast_proto::ids::InstanceId;
 use holdfast_proto::v1::{Event, FailoverReport, Topology};
 use serde_json::{Value, json};
 
-use super::names;
+use super::{instances, names};
 
-/// An entry as it is handed out: its text has the nodes' names in place of their ids.
+/// An entry as it is handed out: its text has the nodes' names in place of their ids, and says whose it is among those
+/// of several instances.
 pub fn named_event(topology: &Topology, event: &Event) -> Event {
-    Event { text: names::annotate(topology, &event.text), ..event.clone() }
+    let text = names::annotate(topology, &event.text);
+    let text = match InstanceId(event.instance) {
+        // Also those of the installation itself.
+        InstanceId::DEFAULT => text,
+        id => instances::about(topology, id, text),
+    };
+    Event { text, ..event.clone() }
 }
 
 /// One entry.

@@ -3,6 +3,7 @@
 
 pub mod certificates;
 pub mod condition;
+pub mod instances;
 pub mod jobs;
 pub mod keys;
 pub mod names;
@@ -19,7 +20,7 @@ mod status;
 
 pub use access::{credentials, groups, operators};
 pub use backups::{backups, schedule};
-pub use connection::{UNKNOWN_PASSWORD, known_password, percent_encode, uris};
+pub use connection::{UNKNOWN_PASSWORD, known_password, login, percent_encode, uris};
 pub use events::{event, hand_over, named_event};
 pub use settings::{accounts, parameters, users};
 pub use slowlog::slow;

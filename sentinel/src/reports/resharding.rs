@@ -1,11 +1,16 @@
 //! How a resharding goes.
 
+use super::instances;
+use holdfast_proto::ids::InstanceId;
+use holdfast_proto::instance::DEFAULT_NAME;
 use holdfast_proto::v1::{SlotTransfer, StatusReply};
 use serde_json::{Value, json};
 use std::fmt;
 
 /// Of the one under way.
 pub struct Progress {
+    /// The name of the instance whose it is.
+    instance: String,
     purpose: String,
     /// Moved, and in all.
     slots: (u32, u32),
@@ -24,11 +29,14 @@ pub struct Progress {
 impl Progress {
     /// `None`: there is none.
     pub fn of(status: &StatusReply) -> Option<Self> {
-        let job = status.topology.as_ref()?.resharding.as_ref()?;
+        let topology = status.topology.as_ref()?;
+        let job = topology.resharding.as_ref()?;
+        let instance = topology.instance(InstanceId(job.instance));
         let seen = status.resharding.clone().unwrap_or_default();
         let slots_left: u32 = job.transfers.iter().map(SlotTransfer::slot_count).sum();
         let bytes_left: u64 = job.transfers.iter().map(|transfer| transfer.bytes).sum();
         Some(Self {
+            instance: instance.map_or(DEFAULT_NAME, |it| &it.name).to_owned(),
             purpose: job.purpose.clone(),
             slots: (job.slots.saturating_sub(slots_left), job.slots),
             bytes: (job.bytes.saturating_sub(bytes_left), job.bytes),
@@ -64,7 +72,10 @@ impl Progress {
 
 impl fmt::Display for Progress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { purpose, slots, bytes, .. } = self;
+        let Self { instance, purpose, slots, bytes, .. } = self;
+        if instance != DEFAULT_NAME {
+            write!(f, "instance {instance}, ")?;
+        }
         let (moved, all) = (bytes.0 >> 20, bytes.1 >> 20);
         match self.rules {
             Some(_) => write!(f, "{purpose}: {} %", slots.0 * 100 / slots.1.max(1))?,
@@ -78,7 +89,9 @@ impl fmt::Display for Progress {
             )?;
         }
         match self.trouble.as_str() {
-            _ if self.paused => write!(f, "; paused: `holdfast shard resume` goes on"),
+            _ if self.paused => {
+                write!(f, "; paused: `{} shard resume` goes on", instances::command(instance))
+            }
             "" => Ok(()),
             trouble => write!(f, "; held up: {trouble}"),
         }

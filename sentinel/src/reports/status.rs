@@ -1,6 +1,7 @@
 //! What `holdfast status` says.
 
 use holdfast_platform::config_file::to_hex;
+use holdfast_proto::ids::InstanceId;
 use holdfast_proto::parameters::ClusterSettings;
 use holdfast_proto::v1::{
     ClusterSpec, NodeDuty, NodeHealth, NodeInfo, NodeStatus, PersistenceMode, ReplicaInfo,
@@ -9,7 +10,7 @@ use holdfast_proto::v1::{
 use serde_json::{Value, json};
 
 use super::condition::{self, Report};
-use super::{certificates, names};
+use super::{certificates, instances, names};
 use crate::schedule::plans;
 
 /// The whole picture.
@@ -22,7 +23,7 @@ pub fn status(status: &StatusReply, topology: &Topology, report: &Report) -> Val
             "waits_for": sentinel.waits_for,
         })
     };
-    json!({
+    let mut value = json!({
         "condition": report.condition.word(),
         "findings": report.findings,
         "cluster_id": to_hex(&topology.cluster_id),
@@ -39,7 +40,13 @@ pub fn status(status: &StatusReply, topology: &Topology, report: &Report) -> Val
         "shards": topology.shards.iter().map(|s| shard(status, topology, s)).collect::<Vec<_>>(),
         "proxies": proxies(status, topology),
         "internal_tls": status.certificates.iter().map(certificates::json).collect::<Vec<_>>(),
-    })
+    });
+    if topology.own_instance() != InstanceId::DEFAULT {
+        value["instance"] = topology.own_name().into();
+    } else if !topology.instances.is_empty() {
+        value["instances"] = json!(instances::all(status));
+    }
+    value
 }
 
 fn spec(spec: &ClusterSpec) -> Value {
@@ -104,7 +111,7 @@ fn shard(status: &StatusReply, topology: &Topology, shard: &ShardInfo) -> Value 
     let copies = status.copies.iter().find(|copies| copies.shard == shard.id);
     let mut states = shard.replicas.iter().filter_map(|r| replica_status(status, r.node, shard.id));
     let primary = states.find(|state| state.serving);
-    json!({
+    let mut value = json!({
         "id": shard.id,
         "primary_node": shard.primary_node,
         "keys": primary.map(|primary| primary.keys),
@@ -114,7 +121,11 @@ fn shard(status: &StatusReply, topology: &Topology, shard: &ShardInfo) -> Value 
         "copies_wanted": copies.map(|copies| copies.wanted),
         "progress": copies.map(|copies| copies.progress.as_str()),
         "replicas": shard.replicas.iter().map(replica).collect::<Vec<_>>(),
-    })
+    });
+    if let Some(instance) = topology.instance(shard.instance()) {
+        value["instance"] = instance.name.as_str().into();
+    }
+    value
 }
 
 fn proxies(status: &StatusReply, topology: &Topology) -> Vec<Value> {
