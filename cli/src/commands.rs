@@ -2,7 +2,9 @@
 
 use crate::backup::{self, restore};
 use crate::cluster::ClusterArgs;
+use crate::cluster::scope::Scope;
 use crate::import;
+use crate::instances::{create, delete, list};
 use crate::operator::access::{
     allow_list, auth, certificates, credentials, groups, operators, users,
 };
@@ -18,6 +20,10 @@ pub(crate) enum OperatorCommand {
     /// Show what is wrong, then nodes, shards and primaries. Exit code 0: healthy, 3: something is
     /// missing, 4: a shard does not serve.
     Status(status::StatusArgs),
+    Create(Box<create::CreateArgs>),
+    /// Show all instances with their health and memory, and how much memory is free.
+    List,
+    Delete(delete::DeleteArgs),
     /// Move a shard's primary to another node without losing or failing a request.
     Failover(failover::FailoverArgs),
     /// Act on one replica.
@@ -83,17 +89,62 @@ pub(crate) enum OperatorCommand {
     Connection(connection::ConnectionArgs),
 }
 
+impl OperatorCommand {
+    pub(crate) fn scope(&self) -> Scope {
+        match self {
+            Self::Create(_)
+            | Self::List
+            | Self::Delete(_)
+            | Self::Recover(_)
+            | Self::Operators(_)
+            | Self::Certificates(_)
+            | Self::Doctor
+            | Self::Report(_)
+            | Self::Upgrade(_)
+            | Self::Backup(backup::BackupCommand::Key(_)) => Scope::Installation,
+            Self::Status(_) | Self::Events(_) | Self::Failover(_) | Self::Replica(_) => {
+                Scope::Shards
+            }
+            Self::Plan(_)
+            | Self::Resize(_)
+            | Self::Shard(_)
+            | Self::Rebalance(_)
+            | Self::Parameters(_)
+            | Self::Users(_)
+            | Self::Groups(_)
+            | Self::Auth(_)
+            | Self::Credentials(_)
+            | Self::AllowList(_)
+            | Self::Slowlog(_)
+            | Self::Bigkeys(_)
+            | Self::Hotkeys(_)
+            | Self::Top(_)
+            | Self::Colocation(_)
+            | Self::Backup(_)
+            | Self::Snapshot(_)
+            | Self::Restore(_)
+            | Self::Import(_)
+            | Self::Compare(_)
+            | Self::Connection(_) => Scope::Instance,
+        }
+    }
+}
+
 pub(crate) fn run(command: &OperatorCommand, cluster: &ClusterArgs) -> anyhow::Result<()> {
     let mut runtime = match command {
         // Encrypts and decrypts while it talks to the cluster.
-        OperatorCommand::Restore(_) | OperatorCommand::Import(_) => {
+        OperatorCommand::Restore(_) | OperatorCommand::Import(_) | OperatorCommand::Create(_) => {
             tokio::runtime::Builder::new_multi_thread()
         }
         _ => tokio::runtime::Builder::new_current_thread(),
     };
     let runtime = runtime.enable_all().build()?;
-    runtime.block_on(async {
+    let cluster = &runtime.block_on(cluster.resolve(command.scope()))?;
+    let outcome = runtime.block_on(async {
         match command {
+            OperatorCommand::Create(args) => create::run(args, cluster).await,
+            OperatorCommand::List => list::run(cluster).await,
+            OperatorCommand::Delete(args) => delete::run(args, cluster).await,
             OperatorCommand::Status(args) => status::run(args, cluster).await,
             OperatorCommand::Failover(args) => failover::run(args, cluster).await,
             OperatorCommand::Plan(args) => plan::run(args, cluster).await,
@@ -126,7 +177,24 @@ pub(crate) fn run(command: &OperatorCommand, cluster: &ClusterArgs) -> anyhow::R
             OperatorCommand::Compare(args) => import::compare(args, cluster).await,
             OperatorCommand::Connection(args) => connection::run(args, cluster).await,
         }
-    })
+    });
+    if matches!(command, OperatorCommand::Create(_)) {
+        // After an interruption, a thread may still be replaying a log.
+        runtime.shutdown_background();
+    }
+    outcome.map_err(|error| with_reminder(error, cluster))
+}
+
+/// Errors suggest commands, which as they stand would act on `default`.
+fn with_reminder(error: anyhow::Error, cluster: &ClusterArgs) -> anyhow::Error {
+    let text = format!("{error:#}");
+    if cluster.is_default() || !text.contains("holdfast ") || text.contains("--instance") {
+        return error;
+    }
+    anyhow::anyhow!(
+        "{text}\n(commands about this instance need --instance {})",
+        cluster.instance_name()
+    )
 }
 
 /// `holdfast node` with a verb.

@@ -28,7 +28,7 @@ impl CreateArgs {
     pub(super) async fn check_limit(&self, cluster: &ClusterArgs) -> anyhow::Result<()> {
         // Only the nodes need to reach the store.
         let Ok(source) = Source::open(&StoreArgs::default(), cluster) else { return Ok(()) };
-        let backups = source.store.manifests(&cluster.file()?.cluster_id).await.unwrap_or_default();
+        let backups = source.store.manifests(&cluster.backups_id()?).await.unwrap_or_default();
         let count = backups.iter().filter(|backup| !backup.scheduled).count();
         ensure!(
             count < self.limit,

@@ -1,6 +1,6 @@
 //! `holdfast backup list`, `show`, `pin` and `delete`.
 
-use super::source::Source;
+use super::source::{Source, check_one_owner};
 use crate::cluster::ClusterArgs;
 use crate::output::say;
 use crate::output::table;
@@ -128,8 +128,10 @@ pub(super) async fn delete(
     force: bool,
     cluster: &ClusterArgs,
 ) -> anyhow::Result<()> {
-    let backups = source.all().await?;
-    let Some((cluster_id, ..)) = backups.iter().find(|(_, other, _)| other == id) else {
+    let mut backups = source.all().await?;
+    backups.retain(|(_, other, _)| other == id);
+    check_one_owner(id, backups.iter().map(|(owner, ..)| owner.as_str()))?;
+    let Some((cluster_id, ..)) = backups.first() else {
         bail!("there is no backup {id} in {}", source.store.url());
     };
     let Deleted { freed_bytes: freed, was_newest } =

@@ -97,8 +97,10 @@ pub(super) async fn run(args: &LogArgs, cluster: &ClusterArgs) -> anyhow::Result
         ]);
     }
     say!("\n{rows}\n");
-    say!("`holdfast restore --before ENTRY --only '*'` brings back the missing keys");
-    say!("`holdfast restore --before ENTRY --replace CLUSTER-ID` rolls all data back");
+    let command = cluster.command();
+    let confirmation = if cluster.is_default() { "CLUSTER-ID" } else { cluster.instance_name() };
+    say!("`{command} restore --before ENTRY --only '*'` brings back the missing keys");
+    say!("`{command} restore --before ENTRY --replace {confirmation}` rolls all data back");
     Ok(())
 }
 

@@ -52,9 +52,9 @@ impl Past {
         Ok(Self { cluster_id: cluster_id.clone(), bases: bases(&backups, &logs), logs })
     }
 
-    /// Of the log of shard 1, which every new cluster has; empty: not known.
+    /// Of the log of its first shard; empty: not known.
     pub(super) fn founding(&self) -> String {
-        self.logs.get(&1).map(|log| log.founding.clone()).unwrap_or_default()
+        self.logs.values().next().map(|log| log.founding.clone()).unwrap_or_default()
     }
 
     pub(crate) fn spans(&self) -> Vec<Span> {

@@ -69,7 +69,7 @@ pub(super) async fn prune(
         months: settings.backup_keep_months,
         moments: settings.backup_log_interval > 0,
     };
-    let cluster_id = cluster.file()?.cluster_id;
+    let cluster_id = cluster.backups_id()?;
     let now_ms = cluster.access()?.client().time_ms(now_ms()).await?;
     let damage = cluster.access()?.status().await?.backups.unwrap_or_default().damage;
     ensure!(

@@ -19,12 +19,17 @@ pub(crate) struct StoreArgs {
     /// The keys of the backups there [default: the cluster's].
     #[arg(long, value_name = "FILE")]
     key_file: Option<PathBuf>,
-    /// Whose backups, if there are those of several clusters.
+    /// Whose backups, if there are those of several clusters or instances.
     #[arg(long, value_name = "CLUSTER-ID")]
     of: Option<String>,
 }
 
 impl StoreArgs {
+    /// For the backups under `id`, by default in the cluster's store.
+    pub(crate) fn of(id: &str, store: Option<String>, key_file: Option<PathBuf>) -> Self {
+        Self { from: store, key_file, of: Some(id.to_owned()) }
+    }
+
     /// The cluster's settings with what was given in their place.
     pub(super) fn config(&self, cluster: &ClusterArgs) -> anyhow::Result<StoreConfig> {
         let own = cluster.file().map(|file| file.backup);
@@ -63,8 +68,8 @@ pub(crate) struct Source {
 impl Source {
     pub(crate) fn open(args: &StoreArgs, cluster: &ClusterArgs) -> anyhow::Result<Self> {
         let config = args.config(cluster)?;
-        let own = cluster.file().ok().filter(|_| args.from.is_none());
-        let cluster_id = args.of.clone().or_else(|| own.map(|file| file.cluster_id));
+        let own = cluster.backups_id().ok().filter(|_| args.from.is_none());
+        let cluster_id = args.of.clone().or(own);
         Ok(Self { store: Store::open(&config)?, key_file: config.key_file, cluster_id })
     }
 
@@ -171,16 +176,18 @@ impl Source {
             }
             return Ok(newest.clone());
         };
+        let mut found = Vec::new();
         for cluster in self.clusters().await? {
             match self.store.manifest(&cluster, name).await {
-                Ok(manifest) => return Ok(manifest),
+                Ok(manifest) => found.push(manifest),
                 Err(BackupError::Missing(_)) => {}
                 Err(error) => return Err(error.into()),
             }
         }
-        bail!(
-            "there is no finished backup {name} in {url}; `holdfast backup list` shows what there is"
-        )
+        check_one_owner(name, found.iter().map(|manifest| manifest.cluster_id.as_str()))?;
+        found.pop().with_context(|| {
+            format!("there is no finished backup {name} in {url}; `holdfast backup list` shows what there is")
+        })
     }
 
     /// Whether the backup can be decrypted, before anything is done with it.
@@ -223,6 +230,20 @@ impl Source {
         bar.reset();
         contents.read(take)
     }
+}
+
+/// Instances with the same schedule give their backups the same names.
+pub(super) fn check_one_owner<'a>(
+    backup: &str,
+    owners: impl Iterator<Item = &'a str>,
+) -> anyhow::Result<()> {
+    let owners: Vec<_> = owners.collect();
+    ensure!(
+        owners.len() <= 1,
+        "several have a backup {backup}; name one with --of: {}",
+        owners.join(", ")
+    );
+    Ok(())
 }
 
 /// Counts the bytes that are read.

@@ -6,6 +6,7 @@ use super::past::Past;
 use super::source::Source;
 use super::time::ZoneArgs;
 use super::time::now_ms;
+use crate::cluster::scope::backups_id;
 use crate::progress;
 use anyhow::{Context, ensure};
 use holdfast_backup::archive::window::base_for;
@@ -56,6 +57,12 @@ enum Which {
 impl MomentArgs {
     pub(crate) fn is_given(&self) -> bool {
         self.at.is_some() || self.before.is_some()
+    }
+
+    /// The same, where a time without a date is the last one at which the clocks showed it. Only for what overwrites nothing.
+    pub(crate) fn dated(&self) -> anyhow::Result<Self> {
+        let at = self.at.as_deref().map(|at| self.zone.with_date(at, now_ms())).transpose()?;
+        Ok(Self { at, ..self.clone() })
     }
 }
 
@@ -203,15 +210,15 @@ impl State {
         Self { name, at_ms: end.at_ms(), cluster_id, founding, backup, log: Some((base, end)) }
     }
 
-    pub(super) fn of_backup(manifest: Manifest) -> Self {
+    pub(crate) fn of_backup(manifest: Manifest) -> Self {
         let (name, at_ms) = (format!("backup {}", manifest.id), manifest.begun_ms);
         let (cluster_id, founding) = (manifest.cluster_id.clone(), first_founding(&manifest));
         Self { name, at_ms, cluster_id, founding, backup: Some(manifest), log: None }
     }
 
-    /// Whether it is a state of this running cluster, and not of one that had the same id before it.
+    /// Whether it is a state of this running cluster's own instance, and not of one that had the same id before it.
     pub(crate) fn is_of(&self, cluster: &v1::Topology) -> bool {
-        self.cluster_id == hex::encode(&cluster.cluster_id)
+        self.cluster_id == backups_id(cluster)
             && !are_foreign(&self.founding, &founding_in(cluster))
     }
 
@@ -246,6 +253,14 @@ impl State {
     /// Where the way begins.
     pub(crate) fn backup(&self) -> Option<&Manifest> {
         self.backup.as_ref()
+    }
+
+    /// How many shards it was stored from.
+    pub(crate) fn shard_count(&self) -> usize {
+        match &self.log {
+            Some((base, _)) => base.log.len(),
+            None => self.backup().map_or(1, |backup| backup.shards.len()),
+        }
     }
 
     /// It is a backup as it was stored.

@@ -26,6 +26,19 @@ impl ZoneArgs {
         u64::try_from(moment.as_millisecond()).context("that is too long ago")
     }
 
+    /// Gives a time of day such as `14:05` the date on which it last was. Any other text stays as it is.
+    pub(super) fn with_date(&self, text: &str, now_ms: u64) -> anyhow::Result<String> {
+        let is_clock =
+            text.contains(':') && text.chars().all(|it| it.is_ascii_digit() || ":.".contains(it));
+        if !is_clock {
+            return Ok(text.to_owned());
+        }
+        let today =
+            self.zone()?.to_datetime(Timestamp::from_millisecond(now_ms.try_into()?)?).date();
+        let is_to_come = self.parse(&format!("{today} {text}"))? > now_ms;
+        Ok(format!("{} {text}", if is_to_come { today.yesterday()? } else { today }))
+    }
+
     /// A moment, to the millisecond.
     pub(crate) fn show(&self, unix_ms: u64) -> String {
         let zone = self.zone().unwrap_or(TimeZone::UTC);
@@ -43,6 +56,17 @@ pub(crate) fn now_ms() -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_time_of_day_is_the_last_one_in_its_zone() {
+        let tokyo = ZoneArgs { zone: Some("Asia/Tokyo".to_owned()) };
+        let now_ms = tokyo.parse("2026-12-17 08:00").unwrap();
+        let dated = |text| tokyo.with_date(text, now_ms).unwrap();
+        assert_eq!(dated("7:59:30.5"), "2026-12-17 7:59:30.5");
+        assert_eq!(dated("14:05"), "2026-12-16 14:05");
+        assert_eq!(dated("2026-12-01 14:05"), "2026-12-01 14:05");
+        assert!(tokyo.with_date("25:00", now_ms).is_err());
+    }
 
     #[test]
     fn times_are_those_of_the_zone() {

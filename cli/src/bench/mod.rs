@@ -14,7 +14,10 @@ mod workload;
 
 pub(crate) use args::BenchArgs;
 
-use crate::client::{ClientCertificate, ClientTls, Endpoint};
+use crate::client::{ClientTls, Endpoint, Uri};
+use crate::cluster::ClusterArgs;
+use crate::cluster::scope::Scope;
+use crate::cluster::uris::present_uris;
 use anyhow::{Context, bail};
 use connection::{Counters, Load};
 use report::{Cpu, Report};
@@ -25,18 +28,13 @@ use std::time::{Duration, Instant};
 use tokio::signal::unix::{SignalKind, signal};
 use workload::Workload;
 
-pub(crate) fn run(args: &BenchArgs, certificate: &ClientCertificate) -> anyhow::Result<()> {
-    let uri = args.endpoint()?;
-    let tls = if uri.tls {
-        Some(ClientTls::showing(certificate, args.cacert.as_deref(), args.insecure)?)
-    } else {
-        None
-    };
+pub(crate) fn run(args: &BenchArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
+    let endpoint = endpoint(args, cluster)?;
     let workload = Arc::new(Workload::new(args)?);
     if args.connections == 0 || args.threads == 0 || args.pipeline == 0 {
         bail!("--connections, --threads and --pipeline must be at least 1");
     }
-    let load = Arc::new(Load::new(args, Endpoint::new(uri, tls), workload));
+    let load = Arc::new(Load::new(args, endpoint, workload));
     let cpu = Cpu::of(&args.cpu_of)?;
     let report = drive(args, &load, cpu)?;
     report.print(args.json)?;
@@ -44,6 +42,21 @@ pub(crate) fn run(args: &BenchArgs, certificate: &ClientCertificate) -> anyhow::
         bail!("{} errors, first: {}", report.errors, report.first_error);
     }
     Ok(())
+}
+
+/// The first proxy if an instance is named, else the URI.
+fn endpoint(args: &BenchArgs, cluster: &ClusterArgs) -> anyhow::Result<Endpoint> {
+    if cluster.instance.is_some() {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let uris = runtime
+            .block_on(async { present_uris(&cluster.resolve(Scope::Instance).await?).await })?;
+        let uri = Uri::parse(uris.first().context("the cluster file names no URI")?)?;
+        return Ok(cluster.endpoints(&[uri])?.swap_remove(0));
+    }
+    let uri = args.endpoint()?;
+    let tls = || ClientTls::showing(&cluster.certificate, args.cacert.as_deref(), args.insecure);
+    let tls = uri.tls.then(tls).transpose()?;
+    Ok(Endpoint::new(uri, tls))
 }
 
 /// Starts the threads, waits for all connections, then measures from one common instant.

@@ -54,12 +54,13 @@ impl Uri {
         Ok(Self { tls, user, password, host: host.to_owned(), port, database })
     }
 
-    /// The same URI with another password.
-    pub fn replace_password(uri: &str, password: &str) -> anyhow::Result<String> {
+    /// The same URI with another password, and another user if one is given.
+    pub fn replace_login(uri: &str, user: Option<&str>, password: &str) -> anyhow::Result<String> {
         let (scheme, rest) =
             uri.split_once("://").context("a URI starts with redis:// or rediss://")?;
         let (credentials, address) = rest.rsplit_once('@').unwrap_or(("default", rest));
-        let user = credentials.split_once(':').map_or(credentials, |(user, _)| user);
+        let own = credentials.split_once(':').map_or(credentials, |(user, _)| user);
+        let user = user.map_or_else(|| own.to_owned(), percent_encode);
         Ok(format!("{scheme}://{user}:{}@{address}", percent_encode(password)))
     }
 }
@@ -104,7 +105,7 @@ mod tests {
         assert_eq!((uri.host.as_str(), uri.port, uri.database), ("localhost", 6379, 0));
 
         // A password may be any bytes.
-        let changed = Uri::replace_password("rediss://u:x@h:1", &text::of(b"p\xe4ss")).unwrap();
+        let changed = Uri::replace_login("rediss://u:x@h:1", None, &text::of(b"p\xe4ss")).unwrap();
         assert_eq!(changed, "rediss://u:p%E4ss@h:1");
         let password = Uri::parse(&changed).unwrap().password.unwrap();
         assert_eq!(*text::bytes(&password), *b"p\xe4ss");

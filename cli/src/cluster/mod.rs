@@ -1,5 +1,6 @@
 //! Access to a running cluster for the operator's commands.
 
+pub(crate) mod scope;
 pub(crate) mod uris;
 
 use crate::client::{ClientCertificate, ClientTls, Connection, Endpoint, Uri};
@@ -8,7 +9,7 @@ use holdfast_backup::StoreConfig;
 use holdfast_platform::mtls::{Mode, Mtls, MtlsConfig, Role, grpc};
 use holdfast_platform::text_file;
 use holdfast_proto::sentinel_client::SentinelClient;
-use holdfast_proto::{internal, v1};
+use holdfast_proto::{instance, internal, v1};
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -76,6 +77,12 @@ pub struct ClusterArgs {
     /// The data directory of a cluster started by `up`, or a cluster file.
     #[arg(long, env = "HOLDFAST_CLUSTER", default_value = "holdfast-data", global = true)]
     pub cluster: PathBuf,
+    /// The instance that the command is about [default: `default`; for `status` and `events`, all].
+    #[arg(long, env = "HOLDFAST_INSTANCE", value_name = "NAME", global = true)]
+    pub instance: Option<String>,
+    /// What that instance's backups are stored under, once it is [resolved](Self::resolve).
+    #[arg(skip)]
+    pub(crate) instance_id: Option<String>,
     /// Print JSON instead of tables.
     #[arg(long, global = true)]
     pub json: bool,
@@ -107,8 +114,19 @@ impl ClusterArgs {
         }
     }
 
+    /// For requests about the instance, which see only its shards.
     pub fn access(&self) -> anyhow::Result<ClusterAccess> {
-        ClusterAccess::new(self.file()?)
+        Ok(ClusterAccess::new(self.file()?)?.for_instance(self.instance_name()))
+    }
+
+    /// For requests that must see the shards of all instances.
+    pub(crate) fn installation(&self) -> anyhow::Result<ClusterAccess> {
+        Ok(ClusterAccess::new(self.file()?)?.for_installation())
+    }
+
+    /// For the instance if one is named, else for the whole installation.
+    pub(crate) fn widest_access(&self) -> anyhow::Result<ClusterAccess> {
+        if self.instance.is_some() { self.access() } else { self.installation() }
     }
 
     /// A connection to the first proxy that answers, as the cluster's own user: it does not depend on passwords, which
@@ -140,7 +158,7 @@ impl ClusterArgs {
     /// The proxies, for the cluster's own user.
     pub(crate) fn own_endpoints(&self) -> anyhow::Result<Vec<Endpoint>> {
         let file = self.file()?;
-        let uris = file.uris.iter().map(|uri| as_internal_user(uri, &file));
+        let uris = file.uris.iter().map(|uri| as_internal_user(uri, &file, self.instance_name()));
         self.endpoints(&uris.collect::<anyhow::Result<Vec<_>>>()?)
     }
 
@@ -177,9 +195,9 @@ impl ClusterArgs {
 }
 
 /// `uri` for the cluster's own user, whom neither the rules of users nor a plan's limits hold back.
-fn as_internal_user(uri: &str, file: &ClusterFile) -> anyhow::Result<Uri> {
+fn as_internal_user(uri: &str, file: &ClusterFile, instance: &str) -> anyhow::Result<Uri> {
     Ok(Uri {
-        user: Some(internal::USER.to_owned()),
+        user: Some(instance::login(instance, internal::USER)),
         password: Some(internal::token(&decode_hex(&file.secret)?)),
         database: 0,
         ..Uri::parse(uri)?
@@ -215,6 +233,18 @@ impl ClusterAccess {
             .with_connector(grpc::connector(&mtls, Role::Sentinel));
         let client = client.acting_for(&author());
         Ok(Self { client, uris: file.uris })
+    }
+
+    /// The same for requests about this instance instead of `default`.
+    #[must_use]
+    pub fn for_instance(self, name: &str) -> Self {
+        Self { client: self.client.for_instance(name), ..self }
+    }
+
+    /// The same with the topology, status and events of all instances.
+    #[must_use]
+    pub fn for_installation(self) -> Self {
+        Self { client: self.client.for_installation(), ..self }
     }
 
     /// What clients connect to, as they were first told.
@@ -271,13 +301,15 @@ impl ClusterAccess {
     pub async fn shards_serve(&self) -> bool {
         let Ok(status) = self.status().await else { return false };
         let Some(topology) = status.topology else { return false };
-        let wanted = topology.spec.as_ref().map_or(1, |spec| spec.shards) as usize;
+        let others = topology.instances.iter().filter_map(|instance| instance.spec.as_ref());
+        let wanted = topology.spec.as_ref().map_or(1, |spec| spec.shards)
+            + others.map(|spec| spec.shards).sum::<u32>();
         let serves = |shard: u32| {
             let up = status.nodes.iter().filter(|node| node.health() == v1::NodeHealth::Up);
             let mut replicas = up.flat_map(|node| &node.replicas);
             replicas.any(|replica| replica.shard == shard && replica.serving)
         };
-        topology.shards.len() == wanted
+        topology.shards.len() == wanted as usize
             && topology.shards.iter().all(|shard| serves(shard.id))
             && !topology.proxies.is_empty()
     }

@@ -14,6 +14,10 @@ const EXAMPLES: &[&str] = &[
     "health 127.0.0.1:9100",
     "man --dir /usr/local/share/man/man1",
     "status --wait 60",
+    "create shop --plan business --memory 2gb",
+    "create shop-test --from shop --at 14:05",
+    "list",
+    "delete shop-test",
     "failover 1 --to db2.example",
     "replica restart 1 db2.example",
     "plan set --replicas 3 --memory 4gb --dry-run",
@@ -38,6 +42,7 @@ const EXAMPLES: &[&str] = &[
     "import dump.rdb",
     "compare redis://old.example:6379 --full",
     "connection --ca",
+    "connection --instance shop",
 ];
 
 /// The command line, with examples for the verbs that bring none of their own.

@@ -14,8 +14,9 @@ pub(crate) struct FailoverArgs {
 }
 
 pub(crate) async fn run(args: &FailoverArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
-    let access = cluster.access()?;
+    let access = cluster.widest_access()?;
     let topology = access.topology().await?;
+    cluster.check_shard(&topology, args.shard)?;
     let to = args.to.as_deref().map_or(Ok(0), |name| names::find(&topology, name));
     let to = to.map_err(anyhow::Error::msg)?;
     let report = access.failover(args.shard, to).await?;

@@ -2,6 +2,7 @@
 
 pub(crate) mod access;
 pub(crate) mod colocation;
+pub(crate) mod confirmation;
 pub(crate) mod connection;
 pub(crate) mod failover;
 pub(crate) mod inspect;

@@ -49,7 +49,7 @@ pub(crate) async fn run(command: &NodeCommand, cluster: &ClusterArgs) -> anyhow:
     match command {
         NodeCommand::Drain(args) => drain(args, cluster).await,
         NodeCommand::Remove { node, force } => {
-            let access = cluster.access()?;
+            let access = cluster.installation()?;
             let topology = access.topology().await?;
             let id = names::find(&topology, node).map_err(anyhow::Error::msg)?;
             if let Some(shard) = dry_run::only_replica_on(&topology, id).filter(|_| !force) {
@@ -69,7 +69,7 @@ pub(crate) async fn run(command: &NodeCommand, cluster: &ClusterArgs) -> anyhow:
 }
 
 async fn drain(args: &DrainArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
-    let access = cluster.access()?;
+    let access = cluster.installation()?;
     let topology = access.topology().await?;
     let node = names::find(&topology, &args.node).map_err(anyhow::Error::msg)?;
     let duty = match (args.cancel, args.for_restart) {

@@ -76,7 +76,7 @@ fn bytes(text: &str) -> Result<u64, String> {
     }
 }
 
-fn count(text: &str) -> Result<u32, String> {
+pub(crate) fn count(text: &str) -> Result<u32, String> {
     let count = text.trim().parse().ok().filter(|count| *count > 0);
     count.ok_or_else(|| "give a whole number of at least 1".to_owned())
 }
@@ -120,7 +120,7 @@ async fn set(args: &SetArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
         bail!("everything stays as it is");
     }
     match persistence.filter(|_| !args.dry_run) {
-        Some(mode) => wait_for_mode(&access, mode).await,
+        Some(mode) => wait_for_mode(&cluster.installation()?, mode).await,
         None => Ok(()),
     }
 }

@@ -1,8 +1,10 @@
 //! `holdfast recover`: goes on from what is left when a majority's disks are gone for good.
 
+use super::confirmation::confirmed;
 use crate::cluster::ClusterArgs;
 use crate::output::say;
 use anyhow::{Context, bail};
+use holdfast_proto::ids::ShardId;
 use holdfast_proto::v1::{
     RecoverShardReply, RefoundSentinelsRequest, ReplicaRole, SentinelIntroduction, ShardCopy,
     Topology,
@@ -10,7 +12,6 @@ use holdfast_proto::v1::{
 use holdfast_sentinel::raft::bootstrap::{WAY_OUT, are_two_foundings, has_metadata};
 use holdfast_sentinel::reports::names;
 use holdfast_sentinel::time::date_and_time;
-use std::io::{BufRead, IsTerminal, Write};
 
 /// What the sentinels' own group is called.
 const SENTINELS: &str = "sentinels";
@@ -50,27 +51,6 @@ pub(crate) async fn run(args: &RecoverArgs, cluster: &ClusterArgs) -> anyhow::Re
     recover_shard(shard, args, cluster).await
 }
 
-/// True once whoever asked for it has said the name.
-fn confirmed(args: &RecoverArgs, cluster: &ClusterArgs, name: &str) -> anyhow::Result<bool> {
-    if let Some(said) = &args.yes {
-        if said != name {
-            bail!("--yes {said}, but this is {name}: nothing was done");
-        }
-        return Ok(true);
-    }
-    if cluster.json || !std::io::stdin().is_terminal() {
-        return Ok(false);
-    }
-    print!("\nType {name} to go on: ");
-    std::io::stdout().flush()?;
-    let mut said = String::new();
-    std::io::stdin().lock().read_line(&mut said)?;
-    if said.trim() != name {
-        bail!("nothing was done");
-    }
-    Ok(true)
-}
-
 // ----- a shard --------------------------------------------------------------------------------
 
 async fn recover_shard(
@@ -78,8 +58,18 @@ async fn recover_shard(
     args: &RecoverArgs,
     cluster: &ClusterArgs,
 ) -> anyhow::Result<()> {
-    let access = cluster.access()?;
-    let topology = access.topology().await?;
+    let access = cluster.installation()?;
+    let whole = access.topology().await?;
+    // The settings and moves that count are those of the shard's instance.
+    let view = whole.shard(ShardId(shard)).and_then(|info| whole.view(info.instance()));
+    let topology = view.unwrap_or(whole);
+    let owner = cluster.about_view(&topology);
+    if !owner.is_default() && !cluster.json {
+        let (name, command) = (owner.instance_name(), owner.command());
+        say!(
+            "shard {shard} belongs to the instance {name}: see its backups with `{command} backup`\n"
+        );
+    }
     let mut found = access.client().recover_shard(shard, 0).await?;
     if found.undecided_index > 0 {
         return set_aside(shard, found.undecided_index, args, cluster).await;
@@ -109,7 +99,7 @@ async fn recover_shard(
         print_shard(shard, &found, &topology);
     }
     let name = format!("shard-{shard}");
-    if found.refusal.is_empty() && confirmed(args, cluster, &name)? {
+    if found.refusal.is_empty() && confirmed(args.yes.as_deref(), cluster, &name)? {
         found = match found.copies.first() {
             Some(best) => access.client().recover_shard(shard, best.raft_id).await?,
             None => access.client().restore_shard(shard, found.restore_epoch).await?,
@@ -174,7 +164,7 @@ async fn set_aside(
              as if the command had never been sent, even if it was acknowledged."
         );
     }
-    let done = confirmed(args, cluster, &name)?;
+    let done = confirmed(args.yes.as_deref(), cluster, &name)?;
     if done {
         cluster.access()?.client().set_aside(shard, index).await?;
     }
@@ -338,7 +328,7 @@ async fn recover_sentinels(args: &RecoverArgs, cluster: &ClusterArgs) -> anyhow:
         }
     }
     let done = match &order {
-        Ok((addr, order)) if confirmed(args, cluster, SENTINELS)? => {
+        Ok((addr, order)) if confirmed(args.yes.as_deref(), cluster, SENTINELS)? => {
             access.client().refound_sentinels(addr, order.clone()).await?;
             true
         }

@@ -18,8 +18,9 @@ pub(crate) enum ReplicaCommand {
 pub(crate) async fn run(command: &ReplicaCommand, cluster: &ClusterArgs) -> anyhow::Result<()> {
     match command {
         ReplicaCommand::Restart { shard, node } => {
-            let access = cluster.access()?;
+            let access = cluster.widest_access()?;
             let topology = access.topology().await?;
+            cluster.check_shard(&topology, *shard)?;
             let node = names::find(&topology, node).map_err(anyhow::Error::msg)?;
             access.restart_replica(*shard, node).await?;
             if cluster.json {

@@ -208,7 +208,7 @@ fn show_plan(id: u64, steps: &[String], status: StatusReply, cluster: &ClusterAr
     for meeting in &seen {
         say!("  {} x {}", meeting.count, traffic::describe(meeting));
     }
-    say!("`holdfast shard apply {id}` carries this plan out");
+    say!("`{} shard apply {id}` carries this plan out", cluster.command());
 }
 
 async fn steer(order: Order, cluster: &ClusterArgs) -> anyhow::Result<()> {

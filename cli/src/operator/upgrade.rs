@@ -49,7 +49,7 @@ struct Process {
 }
 
 pub(crate) async fn run(args: &UpgradeArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
-    let (access, limit) = (cluster.access()?, Duration::from_secs(args.timeout.into()));
+    let (access, limit) = (cluster.installation()?, Duration::from_secs(args.timeout.into()));
     let mut processes = if args.check { Vec::new() } else { processes(&cluster.path())? };
     // Two would find the cluster whole at the same moment, and stop two nodes.
     let _lock = (!args.check).then(|| files::lock(&cluster.path())).transpose()?;
@@ -137,6 +137,7 @@ async fn look(
     ensure!(is_back(&topology), "it has not registered again");
     // Trouble with backups makes no restart less safe, and the new build may be its cure.
     status.backups = None;
+    status.instance_backups.clear();
     // Nor does a certificate that expires soon.
     status.certificates.clear();
     let report = condition::examine(&status, &topology, access.uris());

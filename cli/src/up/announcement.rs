@@ -7,7 +7,9 @@ use crate::cluster::uris::with_present_password;
 use crate::deployment::certificates::CA_CERT;
 use crate::deployment::persistence;
 use crate::output::say;
+use holdfast_proto::ids::InstanceId;
 use holdfast_proto::v1;
+use holdfast_sentinel::reports::instances;
 use std::time::Duration;
 
 /// Of the earlier clusters in the store, how many are offered for a restore.
@@ -18,6 +20,7 @@ pub(super) fn announce(
     layout: &Layout,
     took: Duration,
     topology: &v1::Topology,
+    events: &[v1::Event],
     token: Option<&str>,
 ) {
     // Shards, replicas, persistence and the password may have changed since the bootstrap.
@@ -27,13 +30,13 @@ pub(super) fn announce(
     let ca = args.data_dir.join("tls").join(CA_CERT);
     let uri_of = |proxy| {
         let first = layout.uri(args.host(), proxy);
-        with_present_password(&first, &spec).unwrap_or(first)
+        with_present_password(&first, topology).unwrap_or(first)
     };
     let uri = uri_of(0);
     let port = layout.proxies[0].tls;
     say!(
         "holdfast is up ({} shards x {} replicas on {} nodes, {} sentinels, {} proxies; {:.1} s)\n",
-        topology.shards.len(),
+        topology.shards.iter().filter(|shard| shard.instance() == InstanceId::DEFAULT).count(),
         spec.replicas,
         topology.nodes.iter().filter(|node| !node.peer_addr.is_empty()).count(),
         layout.sentinels.len(),
@@ -54,7 +57,11 @@ pub(super) fn announce(
         mib => say!("  maxmemory  {mib} MiB of data"),
     }
     say!("  writes     {}", persistence::describe(spec.persistence()));
-    backups(args, layout);
+    if !topology.instances.is_empty() {
+        let folder = word(&args.data_dir.to_string_lossy());
+        say!("  instances  {} more: holdfast list --cluster {folder}", topology.instances.len());
+    }
+    backups(args, layout, topology, events);
     let dashboard = layout::local(layout.sentinels[0].dashboard);
     match token {
         Some(token) => say!("  dashboard  http://{dashboard}/#{token}"),
@@ -69,7 +76,7 @@ pub(super) fn announce(
     say!("Ctrl-C stops the cluster; its data stays in {}.", args.data_dir.display());
 }
 
-fn backups(args: &UpArgs, layout: &Layout) {
+fn backups(args: &UpArgs, layout: &Layout, topology: &v1::Topology, events: &[v1::Event]) {
     if args.no_backups {
         return say!("  backups    none (--no-backups)");
     }
@@ -79,7 +86,12 @@ fn backups(args: &UpArgs, layout: &Layout) {
     });
     say!("  backups    {}", layout.backup_store.as_ref().unwrap_or(&store));
     say!("  their key  {key}");
-    let others = backup_dir::other_clusters(&args.data_dir, &layout.cluster_id);
+    let mut others = backup_dir::other_clusters(&args.data_dir, &layout.cluster_id);
+    // Instances, also deleted ones, have backups in the same store, and are no earlier clusters.
+    others.retain(|(_, id)| {
+        topology.instances.iter().all(|instance| hex::encode(&instance.uuid) != *id)
+            && events.iter().filter_map(instances::deleted).all(|(_, deleted)| deleted != id)
+    });
     for (last_change, id) in others.iter().take(OTHERS_SHOWN) {
         say!(
             "  earlier    holdfast restore --cluster {} --of {id}   # {}",

@@ -230,7 +230,8 @@ pub(crate) fn run(args: &UpArgs) -> anyhow::Result<()> {
     runtime.block_on(async {
         let mut stop = StopSignal::new()?;
         let mut processes: Vec<Process> = Vec::new();
-        let access = ClusterAccess::from_file(&data_dir.join(ClusterFile::NAME))?;
+        let access =
+            ClusterAccess::from_file(&data_dir.join(ClusterFile::NAME))?.for_installation();
         let started = Instant::now();
         for file in &files {
             if orders_nodes && file.role == "node" {
@@ -338,7 +339,8 @@ async fn live(
             ready = true;
             let took = started.elapsed();
             let token = sign_in::token(&args.data_dir, access).await;
-            announcement::announce(args, layout, took, &topology, token.ok().as_deref());
+            let events = access.events_after(0).await.unwrap_or_default();
+            announcement::announce(args, layout, took, &topology, &events, token.ok().as_deref());
         }
         if !ready && hint_at.take_if(|at| Instant::now() >= *at).is_some() {
             let folder = args.data_dir.display();

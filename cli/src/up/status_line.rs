@@ -3,6 +3,7 @@
 use super::supervisor::{Death, Process};
 use crate::cluster::ClusterAccess;
 use crate::output::show;
+use holdfast_proto::ids::InstanceId;
 use holdfast_proto::v1::NodeHealth;
 use holdfast_sentinel::reports::names::name;
 use std::io::IsTerminal;
@@ -51,8 +52,9 @@ impl StatusLine {
         let Ok(status) = access.status().await else { return };
         let Some(topology) = status.topology else { return };
         let up = status.nodes.iter().filter(|node| node.health() == NodeHealth::Up).count();
-        let primaries: Vec<String> = topology
-            .shards
+        let (own, others): (Vec<_>, Vec<_>) =
+            topology.shards.iter().partition(|shard| shard.instance() == InstanceId::DEFAULT);
+        let mut primaries: Vec<String> = own
             .iter()
             .map(|shard| match shard.primary_node {
                 0 => format!("shard {}: no primary", shard.id),
@@ -61,6 +63,10 @@ impl StatusLine {
                 }
             })
             .collect();
+        if !others.is_empty() {
+            let led = others.iter().filter(|shard| shard.primary_node != 0).count();
+            primaries.push(format!("other instances: {led}/{} primaries", others.len()));
+        }
         let restarts: u32 = processes.iter().map(|process| process.restarts).sum();
         show(format_args!(
             "\r\x1b[2Knodes {up}/{} up · {} · {restarts} restarts ",

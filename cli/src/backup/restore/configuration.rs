@@ -57,8 +57,10 @@ impl Recovery {
             Scope::Always => true,
         };
         if !is_wanted {
-            let why =
-                "this cluster keeps its own; `holdfast restore --config-only` brings the backup's";
+            let command = cluster.command();
+            let why = format!(
+                "this cluster keeps its own; `{command} restore --config-only` brings the backup's"
+            );
             report.not_restored.push(format!("{ALL}: {why}"));
             return Ok(Self { stored: None, report });
         }
@@ -69,7 +71,7 @@ impl Recovery {
             report.not_restored.push(format!("{ALL}: {why}"));
             report.failed = scope == Scope::Always;
         }
-        let stored = stored.flatten();
+        let mut stored = stored.flatten();
         report.at_ms = stored.as_ref().map(|stored| stored.time_ms);
         if let Some(stored) = stored.as_ref().filter(|_| !newest)
             && let Ok(Some(last)) = state.configuration(source, true).await
@@ -77,6 +79,10 @@ impl Recovery {
             && *stored != (Configuration { time_ms: stored.time_ms, ..last })
         {
             report.not_restored.push(format!("later changes of users or settings, the last at {} UTC; `--config-only` without a backup or moment takes that state", date_and_time(last_ms)));
+        }
+        // Operators are the installation's: a restore into one instance must not let anybody into the others.
+        if let Some(stored) = stored.as_mut().filter(|_| !cluster.is_default()) {
+            stored.operators.clear();
         }
         Ok(Self { stored, report })
     }
@@ -100,7 +106,10 @@ impl Recovery {
     pub(super) async fn restore(self, cluster: &ClusterArgs) -> Report {
         let Self { stored: Some(stored), mut report } = self else { return self.report };
         // First: the change of users has the nodes archive the configuration, which is to have this CA in it.
-        if let Err(error) = restore_client_ca(&stored, cluster, &mut report).await {
+        // It is the installation's too.
+        if cluster.is_default()
+            && let Err(error) = restore_client_ca(&stored, cluster, &mut report).await
+        {
             report.not_restored.push(format!("{CLIENT_CA}: {error:#}"));
         }
         // Before the users: `allow-list` and `force-tls` may be all that protects one without a password.

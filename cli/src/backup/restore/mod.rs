@@ -8,7 +8,7 @@ use super::create;
 use super::download;
 use super::source::{Source, StoreArgs};
 use super::state::{MomentArgs, State};
-use crate::cluster::ClusterArgs;
+use crate::cluster::{ClusterArgs, present_spec};
 use crate::import;
 use crate::load::claim;
 use crate::load::evictions::Evicted;
@@ -53,7 +53,7 @@ pub(crate) struct RestoreArgs {
     #[arg(long, requires = "only")]
     overwrite: bool,
     /// Replace all data in the cluster, which is backed up first. As confirmation, takes the
-    /// beginning of the cluster's id, as `status` shows it.
+    /// beginning of the cluster's id, as `status` shows it; with --instance, the instance's name.
     #[arg(long, value_name = "CLUSTER-ID", conflicts_with = "only")]
     replace: Option<String>,
     /// Only keys and functions: a new cluster keeps its own users, settings and certificate.
@@ -94,14 +94,7 @@ pub(crate) async fn run(args: &RestoreArgs, cluster: &ClusterArgs) -> anyhow::Re
         "client-query-buffer-limit would refuse large values: for the restore, `holdfast parameters set client-query-buffer-limit=1gb`"
     );
     let target = Arc::new(Target::unrestricted(cluster)?);
-    if let Some(backup) = state.backup() {
-        ensure!(
-            backup.databases <= spec.databases,
-            "the backup has {} databases, this cluster only {}",
-            backup.databases,
-            spec.databases
-        );
-    }
+    check_databases(&state, &spec)?;
     let offered = spec.databases_for_clients(&settings);
     if offered < spec.databases {
         eprintln!(
@@ -125,7 +118,15 @@ pub(crate) async fn run(args: &RestoreArgs, cluster: &ClusterArgs) -> anyhow::Re
     if recovery.has_placement() && target.key_count().await? == 0 {
         recovery.restore_placement(cluster).await;
     }
-    let filling = Filling { args, cluster, target, later_ms, scripting: settings.scripting };
+    let filling = Filling {
+        only: args.only.as_deref(),
+        existing: if args.keeps_existing() { Existing::Stay } else { Existing::Go },
+        replaces: args.replace.is_some(),
+        cluster,
+        target,
+        later_ms,
+        scripting: settings.scripting,
+    };
     let restored = filling.run(&source, &state).await;
     // The next backup would have most keys again, so that nothing else may keep this one. `--only` leaves no mark in the cluster.
     let is_still_needed = mark.is_some()
@@ -174,6 +175,46 @@ pub(crate) async fn run(args: &RestoreArgs, cluster: &ClusterArgs) -> anyhow::Re
     report.check()
 }
 
+/// Loads the keys and functions of a state into an instance that was just created. Returns how many keys there were.
+pub(crate) async fn into_new(
+    cluster: &ClusterArgs,
+    source: &Source,
+    state: &State,
+) -> anyhow::Result<u64> {
+    check_databases(state, &present_spec(cluster).await?)?;
+    let target = Arc::new(Target::unrestricted(cluster)?);
+    let mark = match state.backup() {
+        Some(backup) => source.mark_read(backup, holdfast_platform::clock::wall_ms()).await,
+        None => None,
+    };
+    let filling = Filling {
+        only: None,
+        existing: Existing::Go,
+        replaces: false,
+        cluster,
+        target,
+        later_ms: 0,
+        scripting: true,
+    };
+    let loaded = filling.run(source, state).await;
+    source.unmark(mark).await;
+    let Loaded { keys, refusals } = loaded?;
+    ensure!(refusals.is_empty(), "functions were refused: {}", refusals.join("; "));
+    Ok(keys)
+}
+
+fn check_databases(state: &State, spec: &v1::ClusterSpec) -> anyhow::Result<()> {
+    if let Some(backup) = state.backup() {
+        ensure!(
+            backup.databases <= spec.databases,
+            "the backup has {} databases, this cluster only {}",
+            backup.databases,
+            spec.databases
+        );
+    }
+    Ok(())
+}
+
 /// What is to be restored, and where it is.
 async fn find(
     args: &RestoreArgs,
@@ -182,7 +223,7 @@ async fn find(
 ) -> anyhow::Result<(Source, State)> {
     let (mut source, backup) = (Source::open(&args.store, cluster)?, args.backup.as_deref());
     if !args.moment.is_given() {
-        source = source.for_successor(&args.store, &cluster.file()?.cluster_id, backup).await?;
+        source = source.for_successor(&args.store, &cluster.backups_id()?, backup).await?;
     }
     let state = match args.is_newest() {
         true => State::newest(&source, &args.moment, topology).await?,
@@ -215,7 +256,12 @@ fn confirm(args: &RestoreArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
     let Some(given) = &args.replace else { return Ok(()) };
     let own = cluster.file()?.cluster_id;
     ensure!(
-        given.len() >= CONFIRMED_BY && own.starts_with(given.as_str()),
+        cluster.is_default() || given == cluster.instance_name(),
+        "--replace takes the name of the instance, which is {}",
+        cluster.instance_name()
+    );
+    ensure!(
+        !cluster.is_default() || given.len() >= CONFIRMED_BY && own.starts_with(given.as_str()),
         "--replace takes the first {CONFIRMED_BY} digits at least of this cluster's id, which is {own}"
     );
     // The same command again, after an interruption, would take the backup that its first run has made.
@@ -228,7 +274,11 @@ fn confirm(args: &RestoreArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
 
 /// What is done to the cluster.
 struct Filling<'a> {
-    args: &'a RestoreArgs,
+    /// The pattern of `--only`.
+    only: Option<&'a str>,
+    existing: Existing,
+    /// The cluster is backed up and emptied first.
+    replaces: bool,
     cluster: &'a ClusterArgs,
     target: Arc<Target>,
     /// Keys expire so much later than they did.
@@ -244,7 +294,7 @@ struct Loaded {
 
 impl Filling<'_> {
     async fn run(&self, source: &Source, state: &State) -> anyhow::Result<Loaded> {
-        if self.args.only.is_some() {
+        if self.only.is_some() {
             fill::refuse_if_importing(&self.target).await?;
             let load = self.load(source, state, None);
             let (loaded, evicted) =
@@ -260,7 +310,7 @@ impl Filling<'_> {
             }
             return Ok(loaded);
         }
-        if self.args.replace.is_some() {
+        if self.replaces {
             return self.replace(source, state).await;
         }
         if let Some(backup) = state.backup().filter(|_| state.is_backup()) {
@@ -314,10 +364,9 @@ impl Filling<'_> {
         state: &State,
         file: Option<File>,
     ) -> anyhow::Result<Loaded> {
-        let existing = if self.args.keeps_existing() { Existing::Stay } else { Existing::Go };
-        let (mut loader, workers) = load::start(&self.target, existing);
+        let (mut loader, workers) = load::start(&self.target, self.existing);
         let (source, state) = (source.clone(), state.clone());
-        let (only, later_ms) = (self.args.only.clone(), self.later_ms);
+        let (only, later_ms) = (self.only.map(str::to_owned), self.later_ms);
         let reading = tokio::task::spawn_blocking(move || {
             let (mut libraries, mut keys) = (BTreeSet::new(), 0);
             let mut undecided = import::Undecided::default();
@@ -359,7 +408,7 @@ impl Filling<'_> {
         });
         let (libraries, keys) = workers.finish(reading.await?).await?;
         let mut refusals = Vec::new();
-        for code in libraries.iter().filter(|_| self.args.only.is_none()) {
+        for code in libraries.iter().filter(|_| self.only.is_none()) {
             let words: [&[u8]; 4] = [b"FUNCTION", b"LOAD", b"REPLACE", code];
             // The proxies would take it from the cluster's own user.
             let loaded = match self.scripting {

@@ -106,8 +106,9 @@ pub(crate) async fn run(command: &AuthCommand, cluster: &ClusterArgs) -> anyhow:
     {
         for other in known.credentials.iter().filter(|other| other.user == args.user) {
             eprintln!(
-                "holdfast: the credential {} of this user still works: see `holdfast credentials`",
-                other.name
+                "holdfast: the credential {} of this user still works: see `{} credentials`",
+                other.name,
+                cluster.command()
             );
         }
     }

@@ -62,7 +62,7 @@ pub(crate) async fn run(command: &UsersCommand, cluster: &ClusterArgs) -> anyhow
     } else if deleted {
         say!("user {name} is deleted");
     } else if needs_password {
-        say!("user {name} has no password yet: holdfast auth rotate --user {name}");
+        say!("user {name} has no password yet: {} auth rotate --user {name}", cluster.command());
     } else {
         say!("user {name} has new rules");
     }

@@ -7,6 +7,7 @@ use crate::output::say;
 use anyhow::Context;
 use holdfast_platform::mtls::Mode;
 use holdfast_platform::{clock, tls};
+use holdfast_proto::ids::InstanceId;
 use holdfast_proto::migration::{IMPORT_FINISHED, IMPORT_MARK, is_restore_mark};
 use holdfast_proto::parameters::ClusterSettings;
 use holdfast_proto::v1::{AccessReply, ClusterSpec, NodeHealth, StatusReply, Topology};
@@ -37,9 +38,10 @@ fn advice(finding: impl Into<String>, remedy: impl Into<String>) -> Advice {
 
 /// Exit code 0: nothing was found; 3: something was.
 pub(crate) async fn run(cluster: &ClusterArgs) -> anyhow::Result<()> {
-    let (file, access) = (cluster.file()?, cluster.access()?);
-    let mut status = access.status().await?;
-    let topology = status.topology.take().context("the sentinel sent no topology")?;
+    let (file, access) = (cluster.file()?, cluster.installation()?);
+    let status = access.status().await?;
+    let topology = status.topology.clone().context("the sentinel sent no topology")?;
+    let own = status.view(InstanceId::DEFAULT).context("the sentinel sent no topology")?;
     let spec = topology.spec.clone().unwrap_or_default();
     let report = examine(&status, &topology, access.uris());
     // Of a healthy cluster they are news, and nothing to be mended.
@@ -52,10 +54,10 @@ pub(crate) async fn run(cluster: &ClusterArgs) -> anyhow::Result<()> {
         &topology,
         file.internal_tls.as_ref().map_or(Mode::Off, |tls| tls.mode),
     ));
-    found.extend(examine_memory(&status, &spec));
+    found.extend(examine_memory(&own, &spec));
     found.extend(examine_crowding(&topology));
     found.extend(examine_min_replicas(&spec));
-    found.extend(examine_libraries(&status, &topology));
+    found.extend(examine_libraries(&own, &topology));
     found.extend(examine_access(&access.client().access().await?, &spec, clock::wall_ms()));
     found.extend(examine_backups(access.backups().await?.backups, &file, clock::wall_ms()));
     match cluster.own_endpoints() {
@@ -71,6 +73,9 @@ pub(crate) async fn run(cluster: &ClusterArgs) -> anyhow::Result<()> {
     if report.condition != Condition::Down {
         // Why no proxy takes a connection has been said.
         found.extend(examine_service(cluster.connect_all().await.unwrap_or_default()).await);
+    }
+    for view in topology.instances.iter().filter_map(|instance| status.view(instance.id())) {
+        found.extend(examine_instance(&view, cluster, &file).await?);
     }
     if cluster.json {
         let found = found.iter().map(|Advice { finding, remedy }| {
@@ -89,6 +94,39 @@ pub(crate) async fn run(cluster: &ClusterArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// The checks of one keyspace, for an instance other than `default`.
+async fn examine_instance(
+    view: &StatusReply,
+    cluster: &ClusterArgs,
+    file: &ClusterFile,
+) -> anyhow::Result<Vec<Advice>> {
+    let topology = view.topology.clone().unwrap_or_default();
+    let (cluster, spec) =
+        (cluster.about_view(&topology), topology.spec.clone().unwrap_or_default());
+    if reports::instances::is_incomplete(&spec) {
+        return Ok(Vec::new());
+    }
+    let mut found = examine_memory(view, &spec);
+    found.extend(examine_min_replicas(&spec));
+    found.extend(examine_libraries(view, &topology));
+    found.extend(examine_access(&AccessReply::default(), &spec, clock::wall_ms()));
+    if file.backup.is_some() {
+        found.extend(examine_backups(
+            cluster.access()?.backups().await?.backups,
+            file,
+            clock::wall_ms(),
+        ));
+    }
+    if examine(view, &topology, &[]).condition != Condition::Down {
+        found.extend(examine_service(cluster.connect_all().await.unwrap_or_default()).await);
+    }
+    let (name, command) = (cluster.instance_name(), cluster.command() + " ");
+    let named = |it: Advice| {
+        advice(format!("instance {name}: {}", it.finding), it.remedy.replace("holdfast ", &command))
+    };
+    Ok(found.into_iter().map(named).collect())
+}
+
 /// Whether one failure can take too much.
 fn examine_places(topology: &Topology) -> Vec<Advice> {
     let mut found = Vec::new();
@@ -103,7 +141,12 @@ fn examine_places(topology: &Topology) -> Vec<Advice> {
             found.push(advice(text, "add nodes in the other zones: `zone` in their files"));
         }
     }
-    if topology.shards.iter().any(|shard| shard.replicas.len() < 3) {
+    // Another instance has the replicas that were chosen for it.
+    if topology
+        .shards
+        .iter()
+        .any(|shard| shard.instance() == InstanceId::DEFAULT && shard.replicas.len() < 3)
+    {
         let text = "with fewer than three replicas a shard is unavailable when one is lost";
         found.push(advice(text, "production clusters have three: `--replicas 3`"));
     }

@@ -13,7 +13,7 @@ pub(crate) struct EventsArgs {
 }
 
 pub(crate) async fn run(args: &EventsArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
-    let access = cluster.access()?;
+    let access = cluster.widest_access()?;
     let events = access.events_after(0).await?;
     let newest = &events[events.len().saturating_sub(args.last)..];
     if cluster.json {

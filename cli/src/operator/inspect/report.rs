@@ -1,11 +1,13 @@
 //! `holdfast report`: what somebody who is to help needs to see, in one text without secrets.
 
 use crate::client::Uri;
+use crate::cluster::scope::views;
 use crate::cluster::{ClusterArgs, ClusterFile};
 use crate::output::say;
 use holdfast_platform::clock;
-use holdfast_sentinel::reports;
+use holdfast_proto::v1::Topology;
 use holdfast_sentinel::reports::condition::examine;
+use holdfast_sentinel::reports::{self, instances};
 use holdfast_sentinel::time::date_and_time;
 use std::fmt::Write as _;
 use std::path::Path;
@@ -43,24 +45,36 @@ pub(crate) async fn run(args: &ReportArgs, cluster: &ClusterArgs) -> anyhow::Res
 }
 
 async fn ask(args: &ReportArgs, cluster: &ClusterArgs, text: &mut String) -> anyhow::Result<()> {
-    let access = cluster.access()?;
-    let mut status = access.status().await?;
-    let topology = status.topology.take().unwrap_or_default();
+    let access = cluster.installation()?;
+    let status = access.status().await?;
+    let topology = status.topology.clone().unwrap_or_default();
     let report = examine(&status, &topology, access.uris());
     section(text, "status");
     let _ = writeln!(text, "{:#}", reports::status(&status, &topology, &report));
-    section(text, "settings that were changed");
-    let spec = topology.spec.unwrap_or_default();
-    for parameter in reports::parameters(&spec).iter().filter(|p| p["changed"] == true) {
-        let _ = writeln!(text, "{} {}", parameter["name"], parameter["value"]);
+    let title = |view: &Topology, title: &str| {
+        instances::about(&topology, view.own_instance(), title.to_owned())
+    };
+    for view in views(&topology) {
+        section(text, &title(&view, "settings that were changed"));
+        let spec = view.spec.unwrap_or_default();
+        for parameter in reports::parameters(&spec).iter().filter(|p| p["changed"] == true) {
+            let _ = writeln!(text, "{} {}", parameter["name"], parameter["value"]);
+        }
     }
     section(text, "events");
     let events = access.events_after(0).await?;
     for event in &events[events.len().saturating_sub(args.events)..] {
         let _ = writeln!(text, "{} {} {}", date_and_time(event.time_ms), event.kind, event.text);
     }
-    // Commands may have customers' data as arguments: their names only.
-    section(text, "slow commands");
+    for view in views(&topology) {
+        section(text, &title(&view, "slow commands"));
+        add_slow_commands(&cluster.about_view(&view), text).await?;
+    }
+    Ok(())
+}
+
+/// Commands may have customers' data as arguments: their names only.
+async fn add_slow_commands(cluster: &ClusterArgs, text: &mut String) -> anyhow::Result<()> {
     let slow = cluster.connect().await?.call(&["SLOWLOG", "GET", "100"]).await?;
     for entry in slow.as_array().unwrap_or_default() {
         if let Some(entry) = reports::slow(entry, false) {

@@ -1,15 +1,20 @@
 //! `holdfast status`.
 
 use crate::cluster::ClusterArgs;
+use crate::cluster::scope::backups_id;
 use crate::output::say;
 use anyhow::{Context, bail};
 use comfy_table::Table;
 use holdfast_platform::config_file::to_hex;
+use holdfast_proto::ids::InstanceId;
 use holdfast_proto::v1::{NodeDuty, NodeInfo, NodeStatus, StatusReply, Topology};
 use holdfast_sentinel::reports::condition::{self, Condition, Report};
+use holdfast_sentinel::reports::instances::{self, Summary};
 use holdfast_sentinel::reports::{
     self, health_text, names, replica_status, role_text, sentinel_state, slots_text,
 };
+use holdfast_sentinel::schedule::plans::memory_text;
+use indicatif::HumanBytes;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 #[derive(clap::Args, Debug)]
@@ -24,7 +29,7 @@ pub(crate) struct StatusArgs {
 const WAIT_PAUSE: Duration = Duration::from_millis(100);
 
 pub(crate) async fn run(args: &StatusArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
-    let access = cluster.access()?;
+    let access = cluster.widest_access()?;
     if let Some(seconds) = args.wait {
         let deadline = Instant::now() + Duration::from_secs(seconds);
         while !access.shards_serve().await {
@@ -68,6 +73,9 @@ fn print_tables(status: &StatusReply, topology: &Topology, report: &Report) {
         say!("{summary}");
     }
     say!("\n{}\n", nodes_table(status, topology));
+    if topology.own_instance() == InstanceId::DEFAULT && !topology.instances.is_empty() {
+        say!("{}\n", instances_table(&instances::all(status)));
+    }
     say!("{}\n", shards_table(status, topology));
     say!("{}\n", proxies_table(status, topology));
     say!("{}\n", sentinels_table(status, topology));
@@ -80,6 +88,28 @@ fn print_tables(status: &StatusReply, topology: &Topology, report: &Report) {
         say!("internal TLS: {}\n", reports::certificates::summary(&status.certificates));
         say!("cluster {}, version {}", to_hex(&topology.cluster_id), topology.version);
     }
+    if topology.own_instance() != InstanceId::DEFAULT {
+        say!("instance {}, backups under {}", topology.own_name(), backups_id(topology));
+    }
+}
+
+pub(crate) fn instances_table(all: &[Summary]) -> Table {
+    let mut table = crate::output::table([
+        "instance", "health", "plan", "shards", "replicas", "used", "reserved", "keys",
+    ]);
+    for instance in all {
+        table.add_row([
+            instance.name.clone(),
+            instance.health.to_owned(),
+            instance.plan.unwrap_or("custom").to_owned(),
+            instance.shards.to_string(),
+            instance.replicas.to_string(),
+            instance.used_memory.map_or_default(|bytes| HumanBytes(bytes).to_string()),
+            memory_text(instance.maxmemory),
+            instance.keys.map_or_default(|keys| keys.to_string()),
+        ]);
+    }
+    table
 }
 
 fn now_ms() -> u64 {
@@ -161,7 +191,10 @@ fn shards_table(status: &StatusReply, topology: &Topology) -> Table {
             let state = replica_status(status, replica.node, shard.id);
             let first = |text: String| if at == 0 { text } else { String::new() };
             shards.add_row([
-                first(shard.id.to_string()),
+                first(match topology.instance(shard.instance()) {
+                    Some(instance) => format!("{} ({})", shard.id, instance.name),
+                    None => shard.id.to_string(),
+                }),
                 first(slots_text(shard)),
                 names::name(topology, replica.node),
                 role_text(shard, replica, state),

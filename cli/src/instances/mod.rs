@@ -1,0 +1,6 @@
+//! `holdfast create`, `list` and `delete`: the caches of one installation.
+
+pub(crate) mod create;
+pub(crate) mod delete;
+pub(crate) mod list;
+mod origin;
