@@ -567,7 +567,7 @@ impl SentinelClient {
         &self,
         known: Option<v1::Topology>,
     ) -> watch::Receiver<Arc<v1::Topology>> {
-        self.watch(known, |heard, current| heard.rank() > current.rank())
+        self.watch(known, |heard, current| heard.rank() > current.rank(), false)
     }
 
     /// The same for a process whose data or ids belong to one [`Founding`](crate::topology::Founding).
@@ -575,28 +575,39 @@ impl SentinelClient {
         &self,
         known: Option<v1::Topology>,
     ) -> watch::Receiver<Arc<v1::Topology>> {
-        self.watch(known, v1::Topology::succeeds)
+        self.watch(known, v1::Topology::succeeds, false)
+    }
+
+    /// The same for a node: the whole installation, without users and passwords.
+    pub fn watch_as_node(&self, known: Option<v1::Topology>) -> watch::Receiver<Arc<v1::Topology>> {
+        self.watch(known, v1::Topology::succeeds, true)
     }
 
     fn watch(
         &self,
         known: Option<v1::Topology>,
         follows: Follows,
+        is_node: bool,
     ) -> watch::Receiver<Arc<v1::Topology>> {
         let (sender, receiver) = watch::channel(Arc::new(known.unwrap_or_default()));
         let client = self.clone();
-        tokio::spawn(async move { client.follow_topology(sender, follows).await });
+        tokio::spawn(async move { client.follow_topology(sender, follows, is_node).await });
         receiver
     }
 
-    async fn follow_topology(&self, sender: watch::Sender<Arc<v1::Topology>>, follows: Follows) {
+    async fn follow_topology(
+        &self,
+        sender: watch::Sender<Arc<v1::Topology>>,
+        follows: Follows,
+        is_node: bool,
+    ) {
         let mut backoff = BACKOFF_FIRST;
         for turn in 0_usize.. {
             let addrs = self.addrs();
             let Some(addr) = addrs.get(turn % addrs.len().max(1)).cloned() else { return };
             tokio::select! {
                 () = sender.closed() => return,
-                got_any = self.follow_one(&addr, &sender, follows) => {
+                got_any = self.follow_one(&addr, &sender, follows, is_node) => {
                     if got_any { backoff = BACKOFF_FIRST; }
                 }
             }
@@ -617,6 +628,7 @@ impl SentinelClient {
         addr: &str,
         sender: &watch::Sender<Arc<v1::Topology>>,
         follows: Follows,
+        is_node: bool,
     ) -> bool {
         let Ok(endpoint) = endpoint(addr) else { return false };
         let endpoint = endpoint
@@ -628,6 +640,7 @@ impl SentinelClient {
             cluster_id: self.shared.cluster_id.clone(),
             secret: self.shared.secret.clone(),
             from_version: sender.borrow().version,
+            is_node,
         };
         let mut stub = self.stub_on(channel);
         let opened = timeout(ATTEMPT_TIMEOUT, stub.watch_topology(request)).await;

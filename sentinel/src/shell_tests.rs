@@ -408,6 +408,7 @@ async fn from_registration_through_a_failover_to_a_planned_hand_over() {
 async fn strangers_are_refused() {
     let (sentinel, service) = start_sentinel();
     let request = v1::WatchTopologyRequest {
+        is_node: false,
         cluster_id: vec![9; 16_000].into(),
         secret: vec![11; 32].into(),
         from_version: 0,

@@ -367,7 +367,7 @@ impl Api for Service {
         request: Request<v1::WatchTopologyRequest>,
     ) -> Answer<Self::WatchTopologyStream> {
         let scope = Scope::of(&request);
-        let is_node = roles::comes_from(&request, Role::Node);
+        let is_node = request.get_ref().is_node || roles::comes_from(&request, Role::Node);
         // A node that missed a shard would remove its replica.
         let shown = move |topology| {
             if is_node { Some(roles::for_node(topology)) } else { scope.show(topology) }
