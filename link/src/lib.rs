@@ -3,6 +3,7 @@
 //! | Module | Job |
 //! | --- | --- |
 //! | [`server`] | Accepts connections, checks their hellos, and writes to them |
+//! | `tables` | Keeps the links of different instances apart |
 //! | `output` | Each worker's link, and what waits to be written to it |
 //! | `replies` | What one thread gathers for all links |
 //! | `commit_queue` | Output that waits for the commit of a log entry |
@@ -24,6 +25,7 @@ mod parcel;
 mod replies;
 pub mod server;
 mod subscribers;
+mod tables;
 mod unasked;
 
 pub use commit_queue::{CommitQueue, Ticket};
@@ -32,4 +34,5 @@ pub use names::encode_names;
 pub use output::{Link, LinkTable, empty};
 pub use replies::{Replies, abandon_answer, begin_answer, finish_answer, not_primary_payload};
 pub use subscribers::Subscribers;
+pub use tables::LinkTables;
 pub use unasked::Unasked;

@@ -13,7 +13,6 @@ use holdfast_platform::mtls::WriteHalf;
 use holdfast_platform::sync::lock;
 use holdfast_proto::frame::Response;
 use holdfast_proto::ids::WorkerId;
-use holdfast_proto::topology::Founding;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -350,7 +349,7 @@ impl Link {
     }
 }
 
-/// The current link of each proxy worker; the latest Hello wins.
+/// The current link of each proxy worker to one instance; the latest Hello wins.
 #[derive(Default)]
 pub struct LinkTable {
     /// What the workers have registered on these links.
@@ -359,13 +358,15 @@ pub struct LinkTable {
     pub(crate) links: Mutex<BTreeMap<WorkerId, Arc<Link>>>,
     pub(crate) version: AtomicU64,
     ids: AtomicU64,
-    /// Version of the cluster's metadata that this node acts by.
-    follows: AtomicU64,
-    /// Their [`Founding`].
-    founding: AtomicU64,
+    /// The links of all the node's tables.
+    on_node: Arc<AtomicUsize>,
 }
 
 impl LinkTable {
+    pub(crate) fn counted_in(on_node: Arc<AtomicUsize>) -> Self {
+        Self { on_node, ..Self::default() }
+    }
+
     /// Makes the new link of a worker and closes its former one.
     pub fn open(&self, worker: WorkerId) -> Arc<Link> {
         let id = self.ids.fetch_add(1, Ordering::Relaxed) + 1;
@@ -373,8 +374,9 @@ impl LinkTable {
         let former = lock(&self.links).insert(worker, Arc::clone(&link));
         self.version.fetch_add(1, Ordering::Release);
         self.subscribers.open(worker, link.id);
-        if let Some(former) = former {
-            former.close();
+        match former {
+            Some(former) => former.close(),
+            None => _ = self.on_node.fetch_add(1, Ordering::Relaxed),
         }
         link
     }
@@ -386,38 +388,19 @@ impl LinkTable {
         let mut links = lock(&self.links);
         if links.get(&link.worker).is_some_and(|current| current.id == link.id) {
             links.remove(&link.worker);
+            self.on_node.fetch_sub(1, Ordering::Relaxed);
         }
         drop(links);
         self.version.fetch_add(1, Ordering::Release);
     }
 
-    /// The executors have been given the settings of this version of the metadata.
-    pub fn follow(&self, version: u64) {
-        // Ahead of the broadcast: a link that opens meanwhile hears of it in one way or the other.
-        if self.follows.fetch_max(version, Ordering::SeqCst) < version {
-            self.broadcast(&Response::Follows { version });
-        }
-    }
-
-    /// Before any replica is opened.
-    pub fn set_founding(&self, founding: Founding) {
-        self.founding.store(founding.0, Ordering::SeqCst);
-    }
-
-    pub fn founding(&self) -> Founding {
-        Founding(self.founding.load(Ordering::SeqCst))
-    }
-
-    pub(crate) fn followed_version(&self) -> u64 {
-        self.follows.load(Ordering::SeqCst)
-    }
-
-    pub fn count(&self) -> usize {
-        lock(&self.links).len()
+    /// With those of the node's other instances.
+    pub(crate) fn count_on_node(&self) -> usize {
+        self.on_node.load(Ordering::Relaxed)
     }
 
     /// Without those that a relay keeps open while it passes nothing on.
-    pub fn count_heard(&self, now: Duration) -> usize {
+    pub(crate) fn count_heard(&self, now: Duration) -> usize {
         lock(&self.links).values().filter(|link| link.is_heard(now)).count()
     }
 
@@ -552,8 +535,8 @@ mod tests {
         let old = table.open(WorkerId(1));
         let new = table.open(WorkerId(1));
         table.remove(&old);
-        assert_eq!(table.count(), 1);
+        assert_eq!(table.count_on_node(), 1);
         table.remove(&new);
-        assert_eq!(table.count(), 0);
+        assert_eq!(table.count_on_node(), 0);
     }
 }

@@ -20,7 +20,7 @@ const MOVED_BYTES: usize = 1 << 20;
 #[derive(Default)]
 pub struct Replies {
     version: u64,
-    /// The workers' links as of `version`, and the frames for each. A node has one link per proxy
+    /// The workers' links as of `version`, and the frames for each. An instance has one link per proxy
     /// worker, a few dozen at most, and neighbours in a batch mostly share a worker: a scan from
     /// the last hit is quicker than a map.
     outputs: Vec<Gathered>,
@@ -222,7 +222,7 @@ impl Replies {
         }
     }
 
-    /// What is gathered by any executor or waits in links, for all workers.
+    /// What is gathered by any executor of the instance or waits in links, for all workers.
     #[inline]
     pub fn unasked(&self) -> Unasked {
         self.ledger.sum()

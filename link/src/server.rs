@@ -1,6 +1,7 @@
 //! Accepts the workers' connections, and serves each by two tasks on one thread: the node's reader, and a writer.
 
 use crate::output::{Link, LinkTable, empty};
+use crate::tables::LinkTables;
 use anyhow::Context;
 use bytes::{Bytes, BytesMut};
 use holdfast_platform::clock;
@@ -37,7 +38,7 @@ pub struct Server {
     pub secret: [u8; 32],
     pub node: NodeId,
     pub mtls: Mtls,
-    pub links: Arc<LinkTable>,
+    pub links: Arc<LinkTables>,
 }
 
 /// A connection whose hello was in order.
@@ -137,9 +138,10 @@ impl Greeted {
     }
 }
 
-/// Opens the link of a worker, and answers its hello.
-pub fn welcome(node: NodeId, links: &LinkTable, hello: Hello) -> Arc<Link> {
-    let link = links.open(hello.worker);
+/// Opens the link of a worker in the table of its instance, and answers its hello.
+pub fn welcome(node: NodeId, links: &LinkTables, hello: Hello) -> (Arc<LinkTable>, Arc<Link>) {
+    let table = links.of(hello.instance);
+    let link = table.open(hello.worker);
     if hello.version > LINK_VERSION_MIN {
         link.want_slow();
     }
@@ -151,7 +153,7 @@ pub fn welcome(node: NodeId, links: &LinkTable, hello: Hello) -> Arc<Link> {
     }
     link.push_response(&Response::HelloOk { node });
     link.push_response(&Response::Follows { version: links.followed_version() });
-    link
+    (table, link)
 }
 
 /// Returns when a link has long brought nothing. Its worker may not notice: to that, messages on the way back are signs of life.
@@ -224,7 +226,7 @@ pub fn take_hello(server: &Server, buffer: &mut BytesMut) -> anyhow::Result<Hell
 }
 
 /// Nodes, shards and slots epochs of two foundings have the same numbers: the worker would go by the slots and users of another cluster.
-pub fn check_founding(links: &LinkTable, workers: Founding) -> anyhow::Result<()> {
+pub fn check_founding(links: &LinkTables, workers: Founding) -> anyhow::Result<()> {
     let is_foreign = workers.differs_from(links.founding());
     anyhow::ensure!(!is_foreign, "another bootstrap of the cluster");
     Ok(())
@@ -254,7 +256,7 @@ async fn write_link(links: Arc<LinkTable>, link: Arc<Link>, write: Arc<WriteHalf
             }
             faults::reach(Point::AfterReply);
             spare = parcel.frames;
-            empty(&mut spare, SPARE_BYTES / links.count().max(1));
+            empty(&mut spare, SPARE_BYTES / links.count_on_node().max(1));
         }
     };
     tokio::select! {

@@ -1,4 +1,4 @@
-//! Who listens to which channels: registered by the proxy workers on their links, and forgotten
+//! Who listens to which channels of an instance: registered by the proxy workers on their links, and forgotten
 //! with the link. Nothing of this is replicated; every node knows every worker's subscriptions,
 //! so that a new primary delivers from its first moment on.
 

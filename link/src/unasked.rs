@@ -18,7 +18,7 @@ pub struct Unasked {
     pub held: usize,
 }
 
-/// The sum of a node's charges.
+/// The sum of an instance's charges on a node.
 pub(crate) struct Ledger {
     to_send: AtomicUsize,
     held: Account,

@@ -5,6 +5,7 @@ mod cluster;
 mod common;
 mod faults;
 mod full_disks;
+mod instances;
 mod layers;
 mod leases;
 mod links;

@@ -75,13 +75,6 @@ impl v1::Topology {
         node.memory_bytes / self.nodes.iter().filter(shares).count().max(1) as u64
     }
 
-    /// The least [share](Self::memory_share) of the nodes that have a copy of a shard.
-    pub fn smallest_copy_holder(&self) -> Option<u64> {
-        let replicas = || self.shards.iter().flat_map(|shard| &shard.replicas);
-        let holders = self.nodes.iter().filter(|node| replicas().any(|it| it.node == node.id));
-        holders.map(|node| self.memory_share(node)).filter(|bytes| *bytes > 0).min()
-    }
-
     /// Nobody goes from a topology to one of a lower rank.
     pub fn rank(&self) -> Rank {
         let slots_epoch = self.shards.iter().map(|shard| shard.slots_epoch).max();
@@ -132,17 +125,16 @@ mod tests {
     }
 
     #[test]
-    fn the_smallest_node_is_one_with_a_copy_and_shares_its_machine() {
+    fn the_nodes_of_a_machine_share_its_memory() {
         let node = |(id, memory_bytes, memory_pool)| {
             let link_addr = "a:1".to_owned();
             v1::NodeInfo { id, memory_bytes, memory_pool, link_addr, ..Default::default() }
         };
         let nodes =
             [(1, 900, 1), (2, 900, 1), (3, 500, 2), (4, 100, 3), (5, 0, 4)].map(node).into();
-        let replicas = [1, 3, 5].map(|node| v1::ReplicaInfo { node, ..Default::default() }).into();
-        let shards = vec![v1::ShardInfo { replicas, ..Default::default() }];
-        let topology = v1::Topology { nodes, shards, ..Default::default() };
-        assert_eq!(topology.smallest_copy_holder(), Some(450));
+        let topology = v1::Topology { nodes, ..Default::default() };
+        let shares: Vec<_> = topology.nodes.iter().map(|it| topology.memory_share(it)).collect();
+        assert_eq!(shares, [450, 450, 500, 100, 0]);
     }
 
     #[test]

@@ -12,6 +12,7 @@ use anyhow::{Context, ensure};
 use holdfast_consensus::log::has_data;
 use holdfast_consensus::{Entry, LogError, LogReader, StoredState};
 use holdfast_platform::clock;
+use holdfast_platform::config_file::to_hex;
 use holdfast_platform::sync::lock;
 use holdfast_proto::frame::{BatchHeader, sets_aside};
 use holdfast_proto::ids::{LogIndex, ShardId, Term};
@@ -37,10 +38,11 @@ const STEP_BYTES: u64 = 256 << 10;
 const LISTED_PIECES: usize = 16 * 1024;
 
 impl Backups {
-    /// Carries out a request in a cluster of so many shards.
+    /// Carries out a request in an instance of so many shards.
     pub async fn archive_log(
         &self,
         replica: Arc<dyn Replica>,
+        uuid: &[u8],
         shards: u32,
         request: v1::ArchiveLogRequest,
     ) -> Result<v1::ArchiveLogReply, Status> {
@@ -60,7 +62,7 @@ impl Backups {
         let archived = async {
             let store = shared.open()?;
             let keys = KeyRing::load(&shared.config().key_file)?;
-            let cluster_id = self.cluster_id.clone();
+            let cluster_id = to_hex(uuid);
             Archiver { replica, store, keys, cluster_id, shards }.run(&request).await
         };
         archived.await.map_err(|error: anyhow::Error| Failure::from(error).into())

@@ -37,7 +37,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use tokio::sync::oneshot;
 use tonic::Status;
-use upload::Upload;
+use upload::{Upload, UploadKey};
 
 /// A running replica, as far as backups need it.
 pub trait Replica: Send + Sync + 'static {
@@ -94,14 +94,14 @@ pub struct Checkpoint {
 }
 
 /// What this node stores, and where.
+///
+/// Each request is about one instance, named by its `uuid`; that of `default` is the cluster's id. In the store it is the name of
+/// a folder that has all the instance's objects and no others, and the rest of this crate calls it `cluster_id`.
 pub struct Backups {
-    /// In hexadecimal, as the store has it.
-    cluster_id: String,
     store: Option<Arc<SharedStore>>,
     /// See [`configuration::CLIENT_CA_FILE`].
     client_ca_file: Option<PathBuf>,
-    /// By backup, shard, and whether it is the tail.
-    uploads: Mutex<BTreeMap<(String, u32, bool), Arc<Upload>>>,
+    uploads: Mutex<BTreeMap<UploadKey, Arc<Upload>>>,
     archiving: Admission,
     uploading: Arc<Admission>,
 }
@@ -132,15 +132,10 @@ impl From<Failure> for Status {
 
 impl Backups {
     /// The clients' CA lies beside the node's `secret_file`.
-    pub fn new(
-        cluster_id: &[u8; 16],
-        config: Option<StoreConfig>,
-        secret_file: Option<&Path>,
-    ) -> Self {
+    pub fn new(config: Option<StoreConfig>, secret_file: Option<&Path>) -> Self {
         /// With the parts that are on their way to a bucket.
         const UPLOAD_BYTES: u64 = 32 << 20;
         Self {
-            cluster_id: to_hex(cluster_id),
             store: config.map(|config| Arc::new(SharedStore::new(config))),
             client_ca_file: secret_file.map(|it| it.with_file_name(configuration::CLIENT_CA_FILE)),
             uploads: Mutex::default(),
@@ -160,7 +155,7 @@ impl Backups {
     }
 
     /// Ends a backup. Those that have expired by `now_ms` are removed in the background, and `report` is given the kind and the text
-    /// of an event about that.
+    /// of an event about that. `topology` is the instance's view.
     pub async fn store_manifest(
         &self,
         topology: &v1::Topology,
@@ -169,7 +164,7 @@ impl Backups {
         report: impl FnOnce(&'static str, String) + Send + 'static,
     ) -> Result<(), Status> {
         let backup = request.backup.take().ok_or_else(|| Status::invalid_argument("no backup"))?;
-        let manifest = manifest_of(&self.cluster_id, topology, backup, &request);
+        let manifest = manifest_of(&folder_of(topology), topology, backup, &request);
         let configuration = request.configuration.map(|it| self.complete(topology, it));
         let shared = self.store()?;
         let stored = async {
@@ -191,6 +186,11 @@ impl Backups {
         }
         Ok(())
     }
+}
+
+/// That of the instance with this view.
+fn folder_of(view: &v1::Topology) -> String {
+    to_hex(view.uuid_of(view.own_instance()).expect("a view has its own instance"))
 }
 
 async fn prune(

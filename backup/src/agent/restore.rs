@@ -13,6 +13,7 @@ use anyhow::{bail, ensure};
 use holdfast_engine::replay::{Replay, ReplayError};
 use holdfast_engine::{Engine, EngineConfig, LoadError};
 use holdfast_memory as memory;
+use holdfast_platform::config_file::to_hex;
 use holdfast_platform::memory::Pool;
 use holdfast_proto::ids::{LogIndex, Term};
 use holdfast_proto::parameters::ClusterSettings;
@@ -51,6 +52,8 @@ pub struct Successor<'a> {
     pub info: &'a v1::ShardInfo,
     pub replica: &'a v1::ReplicaInfo,
     pub spec: &'a v1::ClusterSpec,
+    /// Of its instance.
+    pub uuid: &'a [u8],
     /// Of its engine, if that begins empty.
     pub empty: EngineConfig,
     /// How far the state goes that the node has kept of the lost replica.
@@ -133,7 +136,7 @@ pub fn run(
     what: &Successor<'_>,
     target: &mut dyn Target,
 ) -> anyhow::Result<Restored> {
-    let (vault, cluster_id) = (Vault::new(store.config()?)?, store.cluster_id.as_str());
+    let (vault, cluster_id) = (Vault::new(store.config()?)?, &*to_hex(what.uuid));
     let (shard, empty) = (what.info, what.empty.clone());
     let all = vault.runtime.block_on(vault.store.all_manifests(cluster_id))?;
     let (damage, any_damage) = (damage_of_newest(&all), last_damage(&all));

@@ -7,6 +7,9 @@ use crate::rebuild::Vault;
 use crate::search::{Found, Wanted};
 use crate::{BackupError, Manifest, Store};
 use anyhow::ensure;
+use holdfast_platform::config_file::to_hex;
+use holdfast_proto::instance::DEFAULT_NAME;
+use holdfast_proto::sentinel_client::INSTANCE_HEADER;
 use holdfast_proto::v1;
 use holdfast_proto::v1::backup_store_server::BackupStore;
 use std::collections::BTreeMap;
@@ -15,6 +18,7 @@ use std::io;
 use std::sync::Arc;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
+use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
 /// Bytes per message of a download.
@@ -34,10 +38,14 @@ type Answer<T> = Result<Response<T>, Status>;
 /// Tells whether a request's secret is the cluster's.
 type Check = Box<dyn Fn(&[u8]) -> Result<(), Status> + Send + Sync>;
 
-/// The gRPC service `BackupStore`.
+/// Finds the uuid of the instance with a name.
+type Find = Box<dyn Fn(&str) -> Option<bytes::Bytes> + Send + Sync>;
+
+/// The gRPC service `BackupStore`. A request is about the instance that its [`INSTANCE_HEADER`] names, or else `default`.
 pub struct StoreService {
     pub backups: Arc<Backups>,
     pub check: Check,
+    pub uuid_of: Find,
 }
 
 #[tonic::async_trait]
@@ -46,8 +54,8 @@ impl BackupStore for StoreService {
         &self,
         request: Request<v1::ListBackupsRequest>,
     ) -> Answer<v1::ListBackupsReply> {
+        let (store, cluster_id) = self.store(&request.get_ref().secret, request.metadata())?;
         let request = request.into_inner();
-        let (store, cluster_id) = self.store(&request.secret)?;
         let ids = store.backups(&cluster_id).await.map_err(failed)?;
         let mut others = Vec::new();
         for id in ids.iter().filter(|id| !request.known.contains(id)) {
@@ -67,8 +75,8 @@ impl BackupStore for StoreService {
         &self,
         request: Request<v1::DeleteBackupRequest>,
     ) -> Answer<v1::DeleteBackupReply> {
+        let (store, cluster_id) = self.store(&request.get_ref().secret, request.metadata())?;
         let request = request.into_inner();
-        let (store, cluster_id) = self.store(&request.secret)?;
         match deletion::delete(&store, &cluster_id, &request.backup, request.force).await {
             Ok(done) => Ok(Response::new(v1::DeleteBackupReply { freed_bytes: done.freed_bytes })),
             Err(error @ NotDeleted::Unknown(_)) => Err(Status::not_found(error.to_string())),
@@ -83,8 +91,8 @@ impl BackupStore for StoreService {
         &self,
         request: Request<v1::DownloadBackupRequest>,
     ) -> Answer<Self::DownloadBackupStream> {
-        let v1::DownloadBackupRequest { secret, backup } = request.into_inner();
-        let (store, cluster_id) = self.store(&secret)?;
+        let (store, cluster_id) = self.store(&request.get_ref().secret, request.metadata())?;
+        let backup = request.into_inner().backup;
         // The name becomes part of a path.
         if !store.backups(&cluster_id).await.map_err(failed)?.contains(&backup) {
             return Err(Status::not_found(format!("there is no backup {backup}")));
@@ -108,8 +116,8 @@ impl BackupStore for StoreService {
         &self,
         request: Request<v1::SearchLogRequest>,
     ) -> Answer<v1::SearchLogReply> {
-        let v1::SearchLogRequest { secret, commands, key, from_ms } = request.into_inner();
-        let (store, cluster_id) = self.store(&secret)?;
+        let (store, cluster_id) = self.store(&request.get_ref().secret, request.metadata())?;
+        let v1::SearchLogRequest { commands, key, from_ms, .. } = request.into_inner();
         let mut logs = BTreeMap::new();
         for shard in store.log_shards(&cluster_id).await.map_err(failed)? {
             logs.insert(shard, store.log_within_memory(&cluster_id, shard).await.map_err(failed)?);
@@ -128,12 +136,17 @@ impl BackupStore for StoreService {
 }
 
 impl StoreService {
-    /// The store, and the cluster's name in it.
+    /// The store, and the instance's folder in it.
     #[allow(clippy::result_large_err)] // Tonic's error type.
-    fn store(&self, secret: &[u8]) -> Result<(Store, String), Status> {
+    fn store(&self, secret: &[u8], metadata: &MetadataMap) -> Result<(Store, String), Status> {
         (self.check)(secret)?;
+        let name = metadata.get(INSTANCE_HEADER).map(|it| String::from_utf8_lossy(it.as_bytes()));
+        let name = name.as_deref().unwrap_or(DEFAULT_NAME);
+        // Another node may have heard of it.
+        let unknown = || Status::unavailable(format!("this node knows no instance {name}"));
+        let uuid = (self.uuid_of)(name).ok_or_else(unknown)?;
         let store = Store::open(self.backups.config()?).map_err(failed)?;
-        Ok((store, self.backups.cluster_id.clone()))
+        Ok((store, to_hex(&uuid)))
     }
 }
 

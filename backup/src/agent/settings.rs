@@ -1,7 +1,7 @@
 //! Stores the users and settings that a sentinel sends, with the clients' CA. The node keeps none of it: it has the backup key
 //! and the store, which the sentinels have not.
 
-use super::{Backups, Failure};
+use super::{Backups, Failure, folder_of};
 use crate::{KeyRing, configuration, manifest};
 use anyhow::Context as _;
 use holdfast_proto::v1;
@@ -26,7 +26,7 @@ impl Backups {
         v1::Configuration { client_ca: client_ca.unwrap_or_default(), founding, ..configuration }
     }
 
-    /// Stores users and settings after a change.
+    /// Stores users and settings after a change. `topology` is the view of their instance.
     pub async fn archive_configuration(
         &self,
         topology: &v1::Topology,
@@ -36,7 +36,7 @@ impl Backups {
         let shared = self.store()?;
         let archived = async {
             let keys = KeyRing::load(&shared.config().key_file)?;
-            configuration::archive(&shared.open()?, &keys, &self.cluster_id, &changed).await
+            configuration::archive(&shared.open()?, &keys, &folder_of(topology), &changed).await
         };
         Ok(archived.await.context("archive users and settings").map_err(Failure::from)?)
     }

@@ -13,7 +13,7 @@ use holdfast_memory::pool::Admission;
 use holdfast_platform::config_file::to_hex;
 use holdfast_platform::sync::lock;
 use holdfast_platform::{clock, random};
-use holdfast_proto::ids::{LogIndex, NodeId, Term};
+use holdfast_proto::ids::{LogIndex, NodeId, ShardId, Term};
 use holdfast_proto::v1;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -35,17 +35,36 @@ pub(super) struct Upload {
     result: Mutex<Option<Result<v1::BackupPart, Failure>>>,
 }
 
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct UploadKey {
+    cluster_id: String,
+    backup: String,
+    shard: u32,
+    is_tail: bool,
+}
+
 impl Backups {
+    /// Forgets the uploads of a shard whose instance was deleted.
+    pub fn forget(&self, shard: ShardId) {
+        lock(&self.uploads).retain(|key, _| key.shard != shard.0);
+    }
+
     /// Begins to store a shard, or tells how that goes.
     #[allow(clippy::result_large_err)] // Tonic's error type.
     pub fn store_shard(
         &self,
         node: NodeId,
         replica: Arc<dyn Replica>,
+        uuid: &[u8],
         request: v1::StoreShardRequest,
     ) -> Result<v1::StoreShardReply, Status> {
         let store = Arc::clone(self.store()?);
-        let key = (request.backup, request.shard, request.tail_of.is_some());
+        let key = UploadKey {
+            cluster_id: to_hex(uuid),
+            backup: request.backup,
+            shard: request.shard,
+            is_tail: request.tail_of.is_some(),
+        };
         let mut uploads = lock(&self.uploads);
         if let Some(upload) = uploads.get(&key) {
             let result = lock(&upload.result).clone();
@@ -62,15 +81,15 @@ impl Backups {
             let total_bytes = upload.total_bytes.load(Ordering::Relaxed);
             return Ok(v1::StoreShardReply { done_bytes, total_bytes, part });
         }
-        // Nobody asks about an earlier backup any more.
-        uploads.retain(|(backup, ..), _| *backup == key.0);
+        // Nobody asks about an earlier backup of this instance any more.
+        uploads.retain(|it, _| it.cluster_id != key.cluster_id || it.backup == key.backup);
         let upload = Arc::new(Upload::default());
         uploads.insert(key.clone(), Arc::clone(&upload));
         let job = Job {
             store,
-            cluster_id: self.cluster_id.clone(),
+            cluster_id: key.cluster_id,
             node: node.0,
-            backup: key.0,
+            backup: key.backup,
             min_index: LogIndex(request.min_index),
             slots_epoch: request.slots_epoch,
             keeps_log: request.keeps_log,

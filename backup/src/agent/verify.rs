@@ -7,6 +7,7 @@ use crate::rebuild::{Objects as _, Vault};
 use crate::{BackupError, Manifest, ShardPart};
 use anyhow::{Context, ensure};
 use holdfast_engine::rdb;
+use holdfast_platform::config_file::to_hex;
 use holdfast_platform::{clock, memory};
 use std::cell::Cell;
 use std::io::{self, Read};
@@ -23,10 +24,10 @@ const RESERVE_BYTES_MAX: u64 = 512 << 20;
 
 impl Backups {
     /// Drills a backup. Returns what is wrong with it; an error is about the store, or about this build.
-    pub async fn verify(&self, backup: &str) -> Result<String, Status> {
+    pub async fn verify(&self, uuid: &[u8], backup: &str) -> Result<String, Status> {
         let vault = Vault::new(self.config()?)
             .map_err(|error| Failure::from(anyhow::Error::from(error)))?;
-        let (cluster_id, backup) = (self.cluster_id.clone(), backup.to_owned());
+        let (cluster_id, backup) = (to_hex(uuid), backup.to_owned());
         let outage =
             BackupError::Store { url: vault.store.url().to_owned(), reason: String::new() }
                 .to_string();

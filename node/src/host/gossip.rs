@@ -31,7 +31,25 @@ pub(crate) fn with_settings(own: &Arc<v1::Topology>, heard: &v1::Topology) -> Ar
     if !is_news(heard, own) {
         return Arc::clone(own);
     }
-    Arc::new(v1::Topology { spec: heard.spec.clone(), ..v1::Topology::clone(own) })
+    Arc::new(amend(own, heard, v1::ClusterSpec::clone_from))
+}
+
+/// `own`, after `take` was given each of its specs with that of the same instance in `heard`.
+fn amend(
+    own: &v1::Topology,
+    heard: &v1::Topology,
+    take: impl Fn(&mut v1::ClusterSpec, &v1::ClusterSpec),
+) -> v1::Topology {
+    let mut amended = own.clone();
+    for spec in amended.specs_mut() {
+        let id = spec.instance();
+        if let Some(newer) = heard.spec_of(id).filter(|_| heard.uuid_of(id) == own.uuid_of(id)) {
+            take(spec, newer);
+        }
+        // All instances have the same, also those that `heard` lacks.
+        spec.persistence = heard.spec.as_ref().map_or(spec.persistence, |it| it.persistence);
+    }
+    amended
 }
 
 /// What a node says that it knows. Sentinels that go on from it need the settings that the data were written by, and the
@@ -47,11 +65,7 @@ pub(crate) fn answer(
     if request.also_hearsay {
         return heard.clone();
     }
-    let mut answer = own.clone();
-    if let Some((spec, newer)) = answer.spec.as_mut().zip(heard.spec.as_ref()) {
-        (spec.settings, spec.persistence) = (newer.settings.clone(), newer.persistence);
-    }
-    answer
+    amend(own, heard, |spec, newer| spec.settings.clone_from(&newer.settings))
 }
 
 pub(crate) fn is_news(heard: &v1::Topology, own: &v1::Topology) -> bool {
@@ -153,6 +167,31 @@ fn peers(topology: &v1::Topology, own: NodeId, round: usize) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn each_instance_takes_its_own_settings_and_none_comes_or_goes() {
+        let at = |version: u64, instances: &[(u32, &'static str)]| {
+            let spec = |instance: u32| {
+                let settings = [("maxmemory".to_owned(), format!("{version}{instance}"))].into();
+                Some(v1::ClusterSpec { instance, settings, ..Default::default() })
+            };
+            let instance = |&(id, uuid): &(u32, &'static str)| v1::Instance {
+                id,
+                uuid: uuid.into(),
+                spec: spec(id),
+                ..Default::default()
+            };
+            let instances = instances.iter().map(instance).collect();
+            v1::Topology { version, spec: spec(0), instances, ..Default::default() }
+        };
+        let own = Arc::new(at(1, &[(1, "kept"), (2, "deleted"), (3, "forgotten")]));
+        let heard = at(2, &[(1, "kept"), (3, "another"), (4, "new")]);
+        let answered = answer(&own, &heard, &v1::KnownTopologyRequest::default());
+        for mut amended in [answered, v1::Topology::clone(&with_settings(&own, &heard))] {
+            let values: Vec<_> = amended.specs_mut().map(|it| &it.settings["maxmemory"]).collect();
+            assert_eq!(values, ["20", "21", "12", "13"]);
+        }
+    }
 
     /// Its one shard, and the number of shards in its settings, tell which it is.
     fn topology(version: u32, founding: u64) -> v1::Topology {

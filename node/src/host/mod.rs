@@ -8,6 +8,7 @@ pub(crate) mod open;
 mod pull;
 mod replica_thread;
 mod reseed;
+pub(crate) mod spread;
 pub(crate) mod watchdog;
 
 use crate::config::sync_policy;
@@ -15,11 +16,11 @@ use crate::host::old_checkpoints::OldCheckpoints;
 use crate::host::open::salvage;
 use crate::host::open::{DataDisk, Opened, ReplicaDisk};
 use crate::host::replica_thread::ReplicaThread;
+use crate::host::spread::{Limits, Spread};
 use crate::hosting::{self, Effect, Hosting, OpenError, Opening};
 use crate::shard::Executor;
 use crate::shared::NodeShared;
 use crate::shared::messages::{HostEvent, RestartAsker, ShardHandle, ToConsensus, ToExecutor};
-use crate::shared::records::InternalRecord;
 use crate::storage::checkpoint_disk::CheckpointEvent;
 use crate::storage::checkpoint_files;
 use crate::storage::data_dir::DataDir;
@@ -28,16 +29,12 @@ use crate::storage::topology_cache;
 use anyhow::Context;
 use holdfast_consensus::StoredState;
 use holdfast_consensus::transport::TransportHandle;
-use holdfast_engine::EngineLimits;
 use holdfast_memory as memory;
 use holdfast_memory::pool::Admission;
 use holdfast_platform::beats::Alarm;
 use holdfast_platform::sync::Turns;
-use holdfast_platform::sync::lock;
 use holdfast_platform::{clock, private, random};
 use holdfast_proto::ids::{LogIndex, NodeId, RaftId, ShardId, Term};
-use holdfast_proto::parameters::ClusterSettings;
-
 use holdfast_proto::sentinel_client::{ClientError, SentinelClient};
 use holdfast_proto::topology::Rank;
 use holdfast_proto::v1;
@@ -102,8 +99,8 @@ pub(crate) struct Host {
     restarts: Vec<(ShardId, RestartAsker)>,
     /// The topology on disk, unless that has failed.
     kept: watch::Sender<Arc<v1::Topology>>,
-    /// As known last.
-    settings: ClusterSettings,
+    spread: Spread,
+    limits: Limits,
     old_checkpoints: OldCheckpoints,
     /// For fetches of checkpoints.
     pulls: Arc<Admission>,
@@ -138,7 +135,8 @@ impl Host {
             loading: JoinSet::new(),
             restarts: Vec::new(),
             kept: watch::Sender::default(),
-            settings: ClusterSettings::default(),
+            spread: Spread::default(),
+            limits: Limits::default(),
             old_checkpoints: OldCheckpoints::default(),
             pulls: Arc::new(Admission::new(pull::BUFFER_BYTES, Admission::PATIENCE)),
         }
@@ -221,7 +219,7 @@ impl Host {
     /// Tells all who need not wait until it is on the disk; returns it with the settings that were heard of.
     fn pass_on(&mut self, topology: &Arc<v1::Topology>, heard: &v1::Topology) -> Arc<v1::Topology> {
         let amended = gossip::with_settings(topology, heard);
-        self.bring_limits_to_the_log(&amended);
+        self.limits.follow(&self.node, &amended);
         self.follow_persistence(&amended);
         self.transport.set_founding(topology.founding());
         // Ahead of the loops, which then find everybody that they send to.
@@ -229,7 +227,7 @@ impl Host {
         self.transport.set_peers(&peers.collect());
         let starts = topology.nodes.iter().map(|node| (node.id, node.incarnation));
         self.transport.set_last_starts(starts.collect());
-        spread(&self.node, &amended);
+        self.spread.follow(&self.node, &amended);
         amended
     }
 
@@ -260,22 +258,6 @@ impl Host {
         if former != spec.persistence {
             tracing::info!(mode = ?spec.persistence(), "the persistence mode is another one");
             self.node.log.follow(sync_policy(spec.persistence()));
-        }
-    }
-
-    /// Ahead of whatever clients send once they know that the settings hold. Only a primary proposes it.
-    fn bring_limits_to_the_log(&mut self, topology: &v1::Topology) {
-        // The executors say what they do not understand.
-        let _ = self.settings.take(&topology.spec.clone().unwrap_or_default());
-        let limits = EngineLimits::of_settings(&self.settings, topology.smallest_copy_holder());
-        let mut newest = lock(&self.node.limits);
-        if limits == newest.clone().unwrap_or_default() {
-            return;
-        }
-        *newest = Some(limits.clone());
-        for handle in self.node.shards.all() {
-            let records = vec![InternalRecord::set_limits(&limits)];
-            self.node.consensus.send(ToConsensus::Internal { shard: handle.shared.shard, records });
         }
     }
 
@@ -412,11 +394,11 @@ impl Host {
         } else {
             tracing::info!(%shard, %raft_id, "replica opened");
         }
+        // It was loaded with what was known when that began.
+        self.limits.propose(&self.node, &handle.shared);
+        self.spread.configure(&handle);
         self.node.shards.insert(handle);
         self.node.consensus.send(ToConsensus::Open(Box::new(parts)));
-        // It was loaded with what was known when that began.
-        let topology = gossip::with_settings(&self.topology.borrow(), &self.hearsay.borrow());
-        spread(&self.node, &topology);
     }
 
     fn close(&mut self, shard: ShardId, hand_over: bool) {
@@ -462,12 +444,13 @@ impl Host {
         });
     }
 
-    fn forget(&self, shard: ShardId) {
+    fn forget(&mut self, shard: ShardId) {
+        self.old_checkpoints.forget(shard);
         let (disk, events) = (Arc::clone(&self.disk), self.events.clone());
         tokio::task::spawn_blocking(move || {
             match disk.destroy(shard) {
                 Ok(()) => {
-                    tracing::info!(%shard, "its replica is elsewhere now: removed from the disk")
+                    tracing::info!(%shard, "its replica is elsewhere now, or deleted: removed from the disk")
                 }
                 // The next start tries again, and whoever comes to this place removes it first.
                 Err(error) => tracing::warn!(%shard, %error, "removing a former replica failed"),
@@ -608,21 +591,6 @@ fn miss_checkpoint(handle: &ShardHandle, folder: &Path, log_folder: &Path) -> bo
         handle.executor.send(ToExecutor::CheckpointEvent(CheckpointEvent::Gone(recorded)));
     }
     is_missed
-}
-
-/// Tells the parts of this process what the cluster looks like.
-pub(crate) fn spread(node: &NodeShared, topology: &Arc<v1::Topology>) {
-    node.room.note_logs(hosting::replicas_on(topology, node.node).count());
-    node.links.set_founding(topology.founding());
-    node.clock.follow(topology);
-    holdfast_platform::log_filter::set(topology.settings().loglevel.directives());
-    let spec = Arc::new(topology.spec.clone().unwrap_or_default());
-    for handle in node.shards.all() {
-        handle.executor.send(ToExecutor::Settings(Arc::clone(&spec)));
-    }
-    node.consensus.send(ToConsensus::Topology(Arc::clone(topology)));
-    // Clients that change settings wait for this.
-    node.links.follow(topology.version);
 }
 
 fn guarded(

@@ -3,6 +3,11 @@
 //! The topology says what should be here, [`Input`] what came of it, [`Effect`] what is to be done
 //! next. Opening and closing take their time; meanwhile the topology may have changed again.
 
+mod crowd;
+
+pub(crate) use crowd::{Crowd, Crowds};
+
+use bytes::Bytes;
 use holdfast_proto::ids::{NodeId, RaftId, ShardId};
 use holdfast_proto::v1;
 use std::collections::{BTreeMap, BTreeSet};
@@ -113,9 +118,11 @@ pub(crate) enum OpenError {
 pub(crate) struct Opening {
     pub(crate) info: v1::ShardInfo,
     pub(crate) replica: v1::ReplicaInfo,
+    /// Of its instance, like `uuid`.
     pub(crate) spec: Arc<v1::ClusterSpec>,
+    pub(crate) uuid: Bytes,
     /// Replicas that are placed on this node, with this one.
-    pub(crate) placed: usize,
+    pub(crate) crowd: Crowd,
 }
 
 impl Opening {
@@ -174,6 +181,9 @@ pub(crate) struct Hosting {
     /// Replicas that did not open, and the reasons that operators were told.
     told: BTreeMap<RaftId, BTreeSet<String>>,
     topology: Arc<v1::Topology>,
+    /// The replicas that it places here.
+    placed: BTreeMap<ShardId, RaftId>,
+    crowds: Crowds,
     places: BTreeMap<ShardId, Place>,
     /// Whose data the disk has.
     stored: BTreeMap<ShardId, RaftId>,
@@ -193,6 +203,8 @@ impl Hosting {
             unreadable: BTreeMap::new(),
             told: BTreeMap::new(),
             topology: Arc::default(),
+            placed: BTreeMap::new(),
+            crowds: Crowds::default(),
             places: BTreeMap::new(),
             restarts: BTreeSet::new(),
             stopping: false,
@@ -203,6 +215,9 @@ impl Hosting {
     pub(crate) fn step(&mut self, now: Duration, input: Input, out: &mut Vec<Effect>) {
         match input {
             Input::Topology(topology) => {
+                let placed = replicas_on(&topology, self.node);
+                self.placed = placed.map(|(shard, it)| (shard.id(), it.raft_id())).collect();
+                self.crowds = Crowds::on(&topology, self.node);
                 self.topology = topology;
                 self.try_again(now, |_| true);
             }
@@ -338,10 +353,7 @@ impl Hosting {
     }
 
     fn close_unwanted(&mut self, out: &mut Vec<Effect>) {
-        let placed: BTreeMap<ShardId, RaftId> = self
-            .mine()
-            .map(|(shard, replica)| (ShardId(shard.id), RaftId(replica.raft_id)))
-            .collect();
+        let placed = &self.placed;
         let (stopping, amnesiacs, unreadable) = (self.stopping, &self.amnesiacs, &self.unreadable);
         self.places.retain(|shard, place| match place {
             Place::Runs(raft_id) => {
@@ -365,8 +377,6 @@ impl Hosting {
             return;
         }
         let topology = Arc::clone(&self.topology);
-        let spec = Arc::new(topology.spec.clone().unwrap_or_default());
-        let placed = replicas_on(&topology, self.node).count();
         for (info, replica) in replicas_on(&topology, self.node) {
             let (shard, raft_id) = (ShardId(info.id), RaftId(replica.raft_id));
             let is_due = match self.places.get(&shard) {
@@ -377,8 +387,14 @@ impl Hosting {
             if !is_due {
                 continue;
             }
-            let what =
-                Opening { info: info.clone(), replica: *replica, spec: Arc::clone(&spec), placed };
+            let instance = info.instance();
+            let what = Opening {
+                info: info.clone(),
+                replica: *replica,
+                spec: Arc::new(topology.spec_of(instance).cloned().unwrap_or_default()),
+                uuid: Bytes::copy_from_slice(topology.uuid_of(instance).unwrap_or_default()),
+                crowd: self.crowds.of(instance),
+            };
             if let Some(place) = self.refuse(now, &what, out) {
                 self.places.insert(shard, place);
             } else {
@@ -388,16 +404,15 @@ impl Hosting {
         }
     }
 
-    /// Removes the data of replicas that have moved elsewhere. A topology from before a replica came here does not
+    /// Removes the data of replicas that have moved elsewhere, or whose instance was deleted. A topology from before a replica came here does not
     /// know its id yet, and must not cost its data.
     fn forget_released(&mut self, out: &mut Vec<Effect>) {
         if self.stopping {
             return;
         }
-        let topology = Arc::clone(&self.topology);
         for (shard, raft_id) in &self.stored {
-            let is_mine = replicas_on(&topology, self.node).any(|(info, _)| info.id == shard.0);
-            let is_known = raft_id.0 <= topology.last_raft_id;
+            let is_mine = self.placed.contains_key(shard);
+            let is_known = raft_id.0 <= self.topology.last_raft_id;
             if !is_mine && is_known && !self.places.contains_key(shard) {
                 self.places.insert(*shard, Place::Forgetting);
                 out.push(Effect::Forget { shard: *shard });
@@ -435,7 +450,7 @@ impl Hosting {
 
     fn answer_restarts(&mut self, out: &mut Vec<Effect>) {
         for shard in std::mem::take(&mut self.restarts) {
-            let is_mine = self.mine().any(|(info, _)| info.id == shard.0);
+            let is_mine = self.placed.contains_key(&shard);
             let result = match self.places.get(&shard) {
                 _ if self.stopping => Err("the node stops".to_owned()),
                 Some(Place::Runs(_)) => Ok(()),
@@ -449,10 +464,6 @@ impl Hosting {
             };
             out.push(Effect::Restarted { shard, result });
         }
-    }
-
-    fn mine(&self) -> impl Iterator<Item = (&v1::ShardInfo, &v1::ReplicaInfo)> {
-        replicas_on(&self.topology, self.node)
     }
 }
 

@@ -83,7 +83,9 @@ impl Joining<'_> {
             secret.to_vec(),
             config.sentinels.iter().cloned(),
         )
-        .with_connector(grpc::connector(mtls, Role::Sentinel));
+        .with_connector(grpc::connector(mtls, Role::Sentinel))
+        // A node that went by the view of one instance would remove the replicas of the others.
+        .for_installation();
         let known = topology_cache::load(&data.topology_file(), &config.cluster_id.0);
         let last_raft_id = known.as_ref().map_or(0, |known| known.last_raft_id);
         let mut inquiry = Inquiry::begin(&sentinels, &identity.instance, last_raft_id);
@@ -145,7 +147,7 @@ impl Joining<'_> {
         if reply.topology.as_ref().is_some_and(|it| holdfast_proto::level::needs_bridge(it.level)) {
             return Err(holdfast_platform::bridge::take_over("the cluster").into());
         }
-        let topology = sentinels.watch_one_founding(reply.topology);
+        let topology = sentinels.watch_as_node(reply.topology);
         let info = v1::NodeInfo { id: reply.id, ..info };
         tokio::spawn(stay_registered(sentinels.clone(), info, topology.clone(), stop.clone()));
         Ok(Cluster {

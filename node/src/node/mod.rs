@@ -140,18 +140,13 @@ impl Node {
             checkpoints: Box::new(crate::storage::checkpoint_disk::Files),
             suspect: Mutex::default(),
             persistence: AtomicI32::new(mode.into()),
-            limits: Mutex::default(),
             room,
             stop,
         });
         if let Some(inquiry) = cluster.inquiry.take() {
             control.spawn(age::run(Arc::clone(&shared), age, inquiry));
         }
-        let backups = Arc::new(Backups::new(
-            &config.cluster_id.0,
-            config.backup,
-            config.secret_file.as_deref(),
-        ));
+        let backups = Arc::new(Backups::new(config.backup, config.secret_file.as_deref()));
         let threads = Supervised::new(shared.stop.clone());
         let starter = Starter { start, shared, backups, data, control, bound, threads };
         starter.start(cluster, log, stored)

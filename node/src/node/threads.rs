@@ -115,9 +115,10 @@ impl Starter {
         let _entered = self.control.enter();
         let listener = tokio::net::TcpListener::from_std(self.bound.metrics.try_clone()?)?;
         let node = Arc::clone(&self.shared);
-        let folder = self.data.path.clone();
+        let (folder, topology) = (self.data.path.clone(), control.topology.clone());
         let render = move || {
-            let (page, folder) = (metrics::render(&node), folder.clone());
+            let topology = Arc::clone(&topology.borrow());
+            let (page, folder) = (metrics::render(&node, &topology), folder.clone());
             let more = tokio::task::spawn_blocking(move || metrics::render_footprint(&folder));
             async move { page + more.await.unwrap_or_default().as_str() }
         };

@@ -24,6 +24,8 @@ const BYTES_MIN: usize = 4 << 20;
 pub(crate) struct ApplyLag {
     /// This replica's share of its node.
     share_bytes: usize,
+    /// The same while the node is full.
+    fair_bytes: usize,
     /// The last entry of each batch, and its bytes.
     batches: VecDeque<(LogIndex, usize)>,
     bytes: usize,
@@ -43,6 +45,7 @@ impl ApplyLag {
     pub(crate) fn new(share_bytes: u64, account: &Account) -> Self {
         Self {
             share_bytes: share_bytes as usize,
+            fair_bytes: share_bytes as usize,
             batches: VecDeque::new(),
             bytes: 0,
             unwritten_bytes: 0,
@@ -51,6 +54,11 @@ impl ApplyLag {
             idle_since: None,
             reservation: account.reserve(0),
         }
+    }
+
+    /// For a replica whose share counts on others being idle.
+    pub(super) fn with_fair_share(self, bytes: u64) -> Self {
+        Self { fair_bytes: bytes as usize, ..self }
     }
 
     pub(super) fn add(&mut self, now: Duration, last: LogIndex, bytes: usize, applied: LogIndex) {
@@ -78,7 +86,7 @@ impl ApplyLag {
 
     /// Whether a primary is to wait for its executor: it could keep the node full for as long as clients write.
     pub(super) fn crowd_others_out(&self) -> bool {
-        self.bytes > self.share_bytes && self.is_node_full()
+        self.bytes > self.fair_bytes && self.is_node_full()
     }
 
     /// Whether more than a share has to wait. Not for long while the node is just full, or busy shards could starve this one.
@@ -114,7 +122,7 @@ impl ApplyLag {
         self.forget(now, applied);
         let is_stuck = now >= self.progress.1 + STUCK_AFTER;
         if self.must_wait(now) {
-            return self.bytes + self.unwritten_bytes + more_bytes > self.share_bytes;
+            return self.bytes + self.unwritten_bytes + more_bytes > self.fair_bytes;
         }
         let stuck_bytes_max = STUCK_BYTES_MAX.min(STUCK_SHARES * self.share_bytes);
         self.bytes > BYTES_MIN.max(if is_stuck { stuck_bytes_max } else { self.share_bytes })

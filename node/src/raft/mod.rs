@@ -30,11 +30,12 @@ use holdfast_link::Replies;
 use holdfast_platform::sync::Turn;
 use holdfast_platform::ticks::{BEAT, Ticks};
 use holdfast_platform::{clock, faults};
-use holdfast_proto::ids::{NodeId, RaftId, ShardId, Term};
+use holdfast_proto::ids::{InstanceId, NodeId, RaftId, ShardId, Term};
 use holdfast_proto::level::EXECUTE_FIRST;
 use holdfast_proto::ranges::Ranges;
 use holdfast_proto::v1;
 use smallvec::SmallVec;
+use std::cell::OnceCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -72,15 +73,14 @@ pub(crate) struct Shell {
     /// For the log, gathered in this turn.
     pub(crate) writes: Vec<LogWrite>,
     pub(crate) events: UnboundedSender<HostEvent>,
-    /// Answers given by this loop.
-    pub(crate) replies: Replies,
+    /// Answers given by this loop in this turn. Few turns have any.
+    replies: BTreeMap<InstanceId, Replies>,
+    /// See [`Self::data_bytes`].
+    data_bytes: OnceCell<u64>,
     /// Which node runs a replica.
     pub(crate) places: BTreeMap<(ShardId, RaftId), NodeId>,
     /// The cluster's behaviour level, or the highest that this build knows.
     pub(crate) level: u16,
-
-    /// How many voters each shard is planned to have.
-    pub(crate) replicas: usize,
     #[cfg(feature = "simulation")]
     probes: sim::Probes,
 }
@@ -97,11 +97,10 @@ impl Shell {
             log: node.log.clone(),
             writes: Vec::new(),
             events,
-            replies: Replies::default(),
+            replies: BTreeMap::new(),
+            data_bytes: OnceCell::new(),
             places: BTreeMap::new(),
             level: EXECUTE_FIRST,
-
-            replicas: 0,
             #[cfg(feature = "simulation")]
             probes: sim::Probes::default(),
         }
@@ -112,6 +111,27 @@ impl Shell {
     pub(crate) fn let_executors_run(&mut self) {
         #[cfg(feature = "simulation")]
         self.probes.interleave(&self.node);
+    }
+
+    /// For answers to the workers of an instance. They leave at the end of the turn.
+    pub(crate) fn replies(&mut self, instance: InstanceId) -> &mut Replies {
+        self.replies.entry(instance).or_insert_with(|| {
+            let mut replies = Replies::default();
+            replies.refresh(&self.node.links.of(instance));
+            replies
+        })
+    }
+
+    /// The memory that all replicas of the node count as theirs. It is added up once in a turn, however many of them ask.
+    pub(crate) fn data_bytes(&self) -> u64 {
+        *self.data_bytes.get_or_init(|| self.node.shards.used_memory())
+    }
+
+    fn end_turn(&mut self) {
+        while let Some((_, mut replies)) = self.replies.pop_first() {
+            replies.flush();
+        }
+        self.data_bytes.take();
     }
 
     pub(crate) fn node_of(&self, shard: ShardId, replica: RaftId) -> NodeId {
@@ -166,6 +186,8 @@ impl Shell {
 pub(crate) struct ConsensusLoop {
     shell: Shell,
     groups: Groups,
+    /// The last one that it was told.
+    topology: Arc<v1::Topology>,
     retired: Ranges,
     ticks: Ticks,
     /// Empty between turns; kept for its memory.
@@ -177,6 +199,7 @@ impl ConsensusLoop {
         Self {
             shell,
             groups: Groups::default(),
+            topology: Arc::default(),
             retired: Ranges::default(),
             ticks: Ticks::new(clock::instant() + TICK, TICK),
             outputs: Outputs::default(),
@@ -199,7 +222,6 @@ impl Turn for ConsensusLoop {
     fn turn(&mut self, inputs: &mut Vec<ToConsensus>) -> bool {
         let begun = clock::instant();
         let now = clock::monotonic();
-        self.shell.replies.refresh(&self.shell.node.links);
         let count = inputs.len();
         for input in inputs.drain(..) {
             if matches!(input, ToConsensus::Stop) {
@@ -226,7 +248,7 @@ impl Turn for ConsensusLoop {
         }
         self.flush(now);
         self.shell.let_executors_run();
-        self.shell.replies.flush();
+        self.shell.end_turn();
         self.groups.settle();
         if self.groups.active().all(Group::is_at_rest) {
             self.ticks.rest(clock::instant(), clock::until_next(BEAT));
@@ -260,9 +282,9 @@ impl ConsensusLoop {
 
     fn handle(&mut self, now: Duration, input: ToConsensus) {
         match input {
-            ToConsensus::Writes(chunk) => match self.groups.touch(chunk.shard) {
+            ToConsensus::Writes(instance, chunk) => match self.groups.touch(chunk.shard) {
                 Some(group) => group.take_writes(&mut self.shell, chunk),
-                None => group::refuse_chunk(&mut self.shell.replies, &chunk),
+                None => group::refuse_chunk(self.shell.replies(instance), &chunk),
             },
             ToConsensus::Internal { shard, mut records } => {
                 self.with(shard, |group, shell| {
@@ -282,7 +304,7 @@ impl ConsensusLoop {
             ToConsensus::Progress { shard, question } => match self.groups.touch(shard) {
                 Some(group) => group.answer_progress(now, &mut self.shell, question),
                 None => {
-                    let replies = &mut self.shell.replies;
+                    let replies = self.shell.replies(question.instance);
                     replies.not_primary(question.worker, question.tag, Term(0), NodeId(0));
                 }
             },
@@ -305,7 +327,11 @@ impl ConsensusLoop {
                 }
                 self.shell.places = places;
             }
-            ToConsensus::Open(parts) => self.groups.insert(Group::new(*parts)),
+            ToConsensus::Open(parts) => {
+                let mut group = Group::new(*parts);
+                group.follow(now, &self.topology);
+                self.groups.insert(group);
+            }
             ToConsensus::Close { shard, done } => {
                 if let Some(mut group) = self.groups.remove(shard) {
                     group.close(&mut self.shell);
@@ -313,7 +339,7 @@ impl ConsensusLoop {
                 // The host may be gone.
                 let _ = done.send(());
             }
-            ToConsensus::Topology(topology) => self.take_topology(now, &topology),
+            ToConsensus::Topology(topology) => self.take_topology(now, topology),
             ToConsensus::CheckpointTaken { shard, index } => {
                 self.with(shard, |group, shell| {
                     group.checkpoint_taken(now, index, &shell.node.room);
@@ -340,15 +366,11 @@ impl ConsensusLoop {
         }
     }
 
-    fn take_topology(&mut self, now: Duration, topology: &v1::Topology) {
-        self.groups.wake_all();
-        self.groups.active_mut().for_each(Group::touch);
-        if let Some(spec) = &topology.spec {
-            self.groups.active_mut().for_each(|g| g.follow_persistence(spec.persistence()));
-        }
-        for shard in &topology.shards {
-            let Some(group) = self.groups.touch(ShardId(shard.id)) else { continue };
-            group.follow_recovery(now, shard);
+    /// Only the groups that the change concerns are woken.
+    fn take_topology(&mut self, now: Duration, topology: Arc<v1::Topology>) {
+        let former = std::mem::replace(&mut self.topology, Arc::clone(&topology));
+        for shard in topology.shards.iter().filter(|it| concerns(it, &former, &topology)) {
+            self.with(shard.id(), |group, _| group.follow(now, &topology));
         }
         self.shell.places = topology
             .shards
@@ -356,12 +378,21 @@ impl ConsensusLoop {
             .flat_map(|shard| shard.replicas.iter().map(move |replica| (shard, replica)))
             .map(|(s, r)| ((ShardId(s.id), RaftId(r.raft_id)), NodeId(r.node)))
             .collect();
-        self.retired = group::retired(topology);
-
-        self.shell.replicas = topology.spec.as_ref().map_or(0, |spec| spec.replicas as usize);
+        self.retired = group::retired(&topology);
         let level = u16::try_from(topology.level).unwrap_or(u16::MAX);
         self.shell.level = level.min(self.shell.node.level).max(EXECUTE_FIRST);
     }
+}
+
+/// Whether the group of a shard has anything to do when `topology` follows `former`.
+fn concerns(shard: &v1::ShardInfo, former: &v1::Topology, topology: &v1::Topology) -> bool {
+    let plan = |it: &v1::Topology| {
+        let persistence = it.spec.as_ref().map(|spec| spec.persistence);
+        (it.level, persistence, it.spec_of(shard.instance()).map(|spec| spec.replicas))
+    };
+    shard.recovery.is_some()
+        || former.shard(shard.id()) != Some(shard)
+        || plan(former) != plan(topology)
 }
 
 /// What the transport tells goes to the consensus loop.

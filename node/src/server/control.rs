@@ -5,10 +5,11 @@ use crate::server::move_orders;
 use crate::shared::NodeShared;
 use crate::shared::messages::{HostEvent, ShardHandle, ToConsensus};
 use crate::storage::data_dir::DataDir;
+use bytes::Bytes;
 use holdfast_backup::agent::{Backups, StoreService};
 use holdfast_platform::config_file::{same_secret, to_hex};
 use holdfast_platform::mtls::{Role, grpc};
-use holdfast_proto::ids::ShardId;
+use holdfast_proto::ids::{InstanceId, ShardId};
 use holdfast_proto::v1;
 use holdfast_proto::v1::backup_store_server::BackupStoreServer;
 use holdfast_proto::v1::checkpoint_source_server::CheckpointSourceServer;
@@ -72,6 +73,21 @@ impl Handlers {
         let (log, folder) = (self.node.log.clone(), self.data.shard_dir(shard));
         Ok(Arc::new(BackedUp { handle: self.replica(secret, shard)?, log, folder }))
     }
+
+    /// What an instance's backups are stored under.
+    fn uuid_of(&self, instance: InstanceId) -> Result<Bytes, Status> {
+        let uuid = self.topology.borrow().uuid_of(instance).map(Bytes::copy_from_slice);
+        uuid.ok_or_else(unknown_instance)
+    }
+
+    fn view(&self, instance: u32) -> Result<v1::Topology, Status> {
+        self.topology.borrow().view(InstanceId(instance)).ok_or_else(unknown_instance)
+    }
+}
+
+/// It may be new, and this node about to hear of it.
+fn unknown_instance() -> Status {
+    Status::unavailable("this node does not know the instance")
 }
 
 #[tonic::async_trait]
@@ -166,7 +182,8 @@ impl NodeControl for Handlers {
     ) -> Result<Response<v1::VerifyBackupReply>, Status> {
         let request = request.into_inner();
         self.check(&request.secret)?;
-        let damage = self.backups.verify(&request.backup).await?;
+        let uuid = self.uuid_of(InstanceId(request.instance))?;
+        let damage = self.backups.verify(&uuid, &request.backup).await?;
         Ok(Response::new(v1::VerifyBackupReply { damage }))
     }
 
@@ -176,8 +193,11 @@ impl NodeControl for Handlers {
     ) -> Result<Response<v1::ArchiveLogReply>, Status> {
         let request = request.into_inner();
         let replica = self.backed_up(&request.secret, request.shard)?;
-        let shards = self.topology.borrow().shards.len() as u32;
-        self.backups.archive_log(replica, shards, request).await.map(Response::new)
+        let instance = replica.handle.shared.instance;
+        let is_own = |shard: &&v1::ShardInfo| shard.instance() == instance;
+        let shards = self.topology.borrow().shards.iter().filter(is_own).count() as u32;
+        let uuid = self.uuid_of(instance)?;
+        self.backups.archive_log(replica, &uuid, shards, request).await.map(Response::new)
     }
 
     async fn store_shard(
@@ -186,7 +206,8 @@ impl NodeControl for Handlers {
     ) -> Result<Response<v1::StoreShardReply>, Status> {
         let request = request.into_inner();
         let replica = self.backed_up(&request.secret, request.shard)?;
-        self.backups.store_shard(self.node.node, replica, request).map(Response::new)
+        let uuid = self.uuid_of(replica.handle.shared.instance)?;
+        self.backups.store_shard(self.node.node, replica, &uuid, request).map(Response::new)
     }
 
     async fn archive_configuration(
@@ -197,8 +218,7 @@ impl NodeControl for Handlers {
         self.check(&request.secret)?;
         let changed =
             request.configuration.ok_or_else(|| Status::invalid_argument("it is empty"))?;
-        let topology = Arc::clone(&self.topology.borrow());
-        self.backups.archive_configuration(&topology, changed).await?;
+        self.backups.archive_configuration(&self.view(request.instance)?, changed).await?;
         Ok(Response::new(v1::ArchiveConfigurationReply {}))
     }
 
@@ -208,11 +228,12 @@ impl NodeControl for Handlers {
     ) -> Result<Response<v1::StoreManifestReply>, Status> {
         let request = request.into_inner();
         self.check(&request.secret)?;
-        let (topology, events) = (Arc::clone(&self.topology.borrow()), self.events.clone());
+        let (topology, events) = (self.view(request.instance)?, self.events.clone());
+        // An event belongs to the instance of its shard, and without one to `default`.
+        let shard = topology.shards.first().filter(|it| it.instance() != InstanceId::DEFAULT);
+        let shard = shard.map_or_default(v1::ShardInfo::id);
         // Without a host the node is gone.
-        let report = move |kind, text| {
-            _ = events.send(HostEvent::Report { shard: ShardId::default(), kind, text })
-        };
+        let report = move |kind, text| _ = events.send(HostEvent::Report { shard, kind, text });
         self.backups
             .store_manifest(&topology, request, self.node.clock.unix_us() / 1000, report)
             .await?;
@@ -235,7 +256,13 @@ impl Services {
     pub(crate) fn new(control: Handlers) -> Self {
         let control = Arc::new(control);
         let (backups, checker) = (Arc::clone(&control.backups), Arc::clone(&control));
-        let store = StoreService { backups, check: Box::new(move |secret| checker.check(secret)) };
+        let topology = control.topology.clone();
+        let uuid_of = Box::new(move |name: &str| {
+            let topology = topology.borrow();
+            topology.uuid_of(topology.instance_named(name)?).map(Bytes::copy_from_slice)
+        });
+        let store =
+            StoreService { backups, check: Box::new(move |secret| checker.check(secret)), uuid_of };
         Self {
             own: control.node.node.0,
             topology: control.topology.clone(),

@@ -15,7 +15,7 @@ use crate::shared::records::{
 };
 use bytes::{Bytes, BytesMut};
 use holdfast_link::server::{Greeted, Hello, QUEUED_BYTES_MAX, Server, check_founding};
-use holdfast_link::{Link, Replies};
+use holdfast_link::{Link, LinkTable, Replies};
 use holdfast_memory::pool::{Account, Class};
 use holdfast_memory::{LONG_WRITE_BYTES, Refusal, admit_long_write};
 use holdfast_platform::clock;
@@ -25,7 +25,7 @@ use holdfast_proto::frame::{
     AnswerStatus, FrameError, RECORD_HEADER_LEN, ReadOp, RecordHeader, RequestRef, Response,
     whole_frames_len,
 };
-use holdfast_proto::ids::{LogIndex, NodeId, ShardId, Term, WorkerId};
+use holdfast_proto::ids::{InstanceId, LogIndex, NodeId, ShardId, Term, WorkerId};
 use holdfast_proto::topology::Founding;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -36,6 +36,9 @@ use tokio::sync::mpsc::UnboundedReceiver;
 /// The error for a write that a node has no memory to take just now.
 const TOO_LONG_FOR_MEMORY: &str = "OOM the command is too long for the memory that a node of its shard has left: it is held four times on its way";
 
+/// The reply to a request that a proxy has sent on the wrong link. To send it again would not help.
+const FOREIGN_SHARD: &[u8] = b"-ERR the shard belongs to another instance than the link\r\n";
+
 /// Room is made in pieces of this size: what a pipelining proxy sends in one turn.
 const READ_BYTES: usize = 256 * 1024;
 /// Reading from a link pauses while the memory pool has no room for requests, if a shard holds more than this.
@@ -45,6 +48,14 @@ const STUCK_AFTER: Duration = Duration::from_millis(200);
 const PAUSE: Duration = Duration::from_millis(1);
 /// While a frame is still coming: well within the second after which a proxy calls its link stuck.
 const SIGN_OF_LIFE_EVERY: Duration = Duration::from_millis(250);
+
+/// A worker's link to the shards of one instance.
+pub(crate) struct InstanceLink {
+    pub(crate) link: Arc<Link>,
+    worker: WorkerId,
+    instance: InstanceId,
+    table: Arc<LinkTable>,
+}
 
 /// Serves the links that are passed on to this thread.
 pub(crate) async fn serve(node: Arc<NodeShared>, mut arrivals: UnboundedReceiver<Greeted>) {
@@ -59,11 +70,11 @@ pub(crate) async fn serve(node: Arc<NodeShared>, mut arrivals: UnboundedReceiver
 }
 
 async fn run_link(node: &NodeShared, greeted: Greeted) -> anyhow::Result<()> {
-    let Hello { worker, founding, .. } = greeted.hello;
+    let founding = greeted.hello.founding;
     let link = welcome(node, greeted.hello);
-    let mut reader = Reader::new(node, &link, worker);
+    let mut reader = Reader::new(node, &link);
     let read = async |mut read, buffer| reader.run(&mut read, buffer, founding).await;
-    let result = greeted.serve(&node.links, &link, read).await;
+    let result = greeted.serve(&link.table, &link.link, read).await;
     part(node, &link);
     result
 }
@@ -75,29 +86,35 @@ pub(crate) fn server(node: &NodeShared) -> Server {
 }
 
 /// Forgets the link of a worker. Primaries hear of it at once: its clients may have been waiting for elements.
-pub(crate) fn part(node: &NodeShared, link: &Link) {
-    node.links.remove(link);
-    for handle in node.shards.all().iter().filter(|handle| handle.shared.role.is_serving()) {
+pub(crate) fn part(node: &NodeShared, link: &InstanceLink) {
+    link.table.remove(&link.link);
+    for handle in node
+        .shards
+        .of_instance(link.instance)
+        .iter()
+        .filter(|handle| handle.shared.role.is_serving())
+    {
         handle.executor.send(ToExecutor::LinkLost);
     }
 }
 
-/// Opens the link of a worker and says which shards are served here.
-pub(crate) fn welcome(node: &NodeShared, hello: Hello) -> Arc<Link> {
-    let link = holdfast_link::server::welcome(node.node, &node.links, hello);
-    for handle in node.shards.all() {
+/// Opens the link of a worker and says which shards of its instance are served here.
+pub(crate) fn welcome(node: &NodeShared, hello: Hello) -> InstanceLink {
+    let Hello { worker, instance, .. } = hello;
+    let (table, link) = holdfast_link::server::welcome(node.node, &node.links, hello);
+    for handle in node.shards.of_instance(instance) {
         if handle.shared.role.is_serving() {
             let (shard, term) = (handle.shared.shard, handle.shared.role.term());
             link.push_response(&Response::PrimaryIs { shard, term, node: node.node });
             // Its end is told only once, and must not come first.
-            node.links.between_broadcasts(|| {
+            table.between_broadcasts(|| {
                 if handle.shared.limits.is_out_of_room() {
                     link.push_response(&Response::OutOfRoom { shard, out: true });
                 }
             });
         }
     }
-    link
+    InstanceLink { link, worker, instance, table }
 }
 
 pub(crate) struct Reader<'a> {
@@ -106,7 +123,9 @@ pub(crate) struct Reader<'a> {
     messages: Account,
     link: &'a Arc<Link>,
     worker: WorkerId,
-    /// One per hosted shard, as of `registry_version`.
+    instance: InstanceId,
+    table: &'a LinkTable,
+    /// One per hosted shard of the instance, as of `registry_version`.
     stages: Vec<Stage>,
     registry_version: usize,
     /// Answers that need no other thread: refusals of shards that are not here.
@@ -127,12 +146,15 @@ struct Stage {
 }
 
 impl<'a> Reader<'a> {
-    pub(crate) fn new(node: &'a NodeShared, link: &'a Arc<Link>, worker: WorkerId) -> Self {
+    pub(crate) fn new(node: &'a NodeShared, opened: &'a InstanceLink) -> Self {
+        let InstanceLink { ref link, worker, instance, ref table } = *opened;
         Self {
             messages: Account::new(Class::Requests),
             node,
             link,
             worker,
+            instance,
+            table,
             stages: Vec::new(),
             registry_version: usize::MAX,
             refusals: Replies::default(),
@@ -163,6 +185,10 @@ impl<'a> Reader<'a> {
                 tokio::time::sleep(PAUSE).await;
                 // A replica may have closed.
                 self.refresh();
+            }
+            if buffer.is_empty() {
+                // Back to its beginning, or pings alone would in time make all of an idle link's buffer resident.
+                let _ = buffer.try_reclaim(READ_BYTES);
             }
             make_room(&mut buffer, READ_BYTES, || self.node.links.count());
             if read.read_buf(&mut buffer).await? == 0 {
@@ -208,7 +234,7 @@ impl<'a> Reader<'a> {
                 RequestRef::Write { shard, record } => self.stage_write(shard, record)?,
                 RequestRef::Read { shard, header, body } => {
                     let Some(stage) = stage_of(&mut self.stages, shard) else {
-                        self.refuse(header.tag);
+                        self.refuse(shard, header.tag);
                         continue;
                     };
                     match script_kill::answer(&stage.handle.shared, header.op, body) {
@@ -231,8 +257,7 @@ impl<'a> Reader<'a> {
                     // Ahead of every message that counts what is registered here. (It leaves after
                     // this turn, when that is done.)
                     self.link.push_for_writer(&Response::Registered { number });
-                    let subscribers = &self.node.links.subscribers;
-                    subscribers.register(self.worker, self.link.id(), entries)?;
+                    self.table.subscribers.register(self.worker, self.link.id(), entries)?;
                 }
                 RequestRef::Hello { .. } => return Err(FrameError::UnknownKind(1)),
             }
@@ -244,7 +269,7 @@ impl<'a> Reader<'a> {
     fn stage_write(&mut self, shard: ShardId, record: &[u8]) -> Result<(), FrameError> {
         let consensus = &self.node.consensus;
         let Some(stage) = stage_of(&mut self.stages, shard) else {
-            self.refuse(RecordHeader::decode(record)?.tag);
+            self.refuse(shard, RecordHeader::decode(record)?.tag);
             return Ok(());
         };
         if stage.is_stuck && stage.handle.shared.requests.is_overdrawn(SHARD_BYTES_MIN) {
@@ -272,7 +297,7 @@ impl<'a> Reader<'a> {
         let record = if refusal.is_empty() { record } else { &refusal[..] };
         let full = stage.writes.len() + record.len() > CHUNK_BYTES_MAX;
         if stage.write_count > 0 && (full || stage.write_count == CHUNK_RECORDS_MAX) {
-            consensus.send(ToConsensus::Writes(stage.take_writes()));
+            consensus.send(ToConsensus::Writes(self.instance, stage.take_writes()));
         }
         if stage.write_count == 0 {
             stage.writes = WriteChunk::begin(record.len());
@@ -292,9 +317,10 @@ impl<'a> Reader<'a> {
         let frames = counted.as_ref().unwrap_or(frames);
         for stage in &mut self.stages {
             if stage.write_count > 0 {
-                self.node
-                    .consensus
-                    .send_quietly(ToConsensus::Writes(stage.take_writes()), &mut told);
+                self.node.consensus.send_quietly(
+                    ToConsensus::Writes(self.instance, stage.take_writes()),
+                    &mut told,
+                );
             }
             if !stage.reads.is_empty() {
                 let batch = ReadBatch {
@@ -313,14 +339,18 @@ impl<'a> Reader<'a> {
         self.node.consensus.help(told);
     }
 
-    fn refuse(&mut self, tag: u64) {
-        self.refusals.refresh(&self.node.links);
+    /// For a shard that has no stage.
+    fn refuse(&mut self, shard: ShardId, tag: u64) {
+        if self.node.shards.get(shard).is_some_and(|it| it.shared.instance != self.instance) {
+            return self.answer(tag, AnswerStatus::Reply, FOREIGN_SHARD);
+        }
+        self.refusals.refresh(self.table);
         self.refusals.not_primary(self.worker, tag, Term(0), NodeId(0));
     }
 
     /// Answers without the executor.
     fn answer(&mut self, tag: u64, status: AnswerStatus, reply: &[u8]) {
-        self.refusals.refresh(&self.node.links);
+        self.refusals.refresh(self.table);
         self.refusals.answer(self.worker, tag, status, reply);
     }
 
@@ -339,7 +369,7 @@ impl<'a> Reader<'a> {
             is_stuck: false,
             reads: Vec::new(),
         };
-        self.stages = self.node.shards.all().into_iter().map(stage).collect();
+        self.stages = self.node.shards.of_instance(self.instance).into_iter().map(stage).collect();
     }
 }
 

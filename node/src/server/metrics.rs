@@ -5,6 +5,9 @@ use crate::shared::replica::ShardShared;
 use holdfast_platform::metrics::MetricType::{self, COUNTER, GAUGE};
 use holdfast_platform::metrics::Page;
 use holdfast_platform::{memory, usage};
+use holdfast_proto::ids::InstanceId;
+use holdfast_proto::v1;
+use std::fmt::Display;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -62,31 +65,44 @@ const PER_REPLICA: [(&str, MetricType, &str, Reading); 22] = [
     ("holdfast_queued_write_bytes", GAUGE, "Writes not committed yet.", |s| s.requests.reserved()),
 ];
 
-pub(crate) fn render(node: &NodeShared) -> String {
+pub(crate) fn render(node: &NodeShared, topology: &v1::Topology) -> String {
     let mut page = Page::default();
     let shards = node.shards.all();
+    let replicas: Vec<_> =
+        shards.iter().filter_map(|it| Some((&*it.shared, labels(&it.shared, topology)?))).collect();
     for (name, kind, help, reading) in PER_REPLICA {
         let mut metric = page.metric(name, kind, help);
-        for handle in &shards {
-            metric.of(&[("shard", &handle.shared.shard.0)], reading(&handle.shared));
+        for (replica, labels) in &replicas {
+            metric.of(labels, reading(replica));
         }
     }
-    let followers: Vec<_> = shards
-        .iter()
-        .map(|handle| (handle.shared.shard.0, handle.shared.peers.followers()))
-        .collect();
+    let followers: Vec<_> =
+        replicas.iter().map(|(replica, labels)| (labels, replica.peers.followers())).collect();
     let mut online = page.gauge("redis_connected_slaves", "Other replicas that a primary hears.");
-    for (shard, followers) in &followers {
-        let count = followers.iter().filter(|follower| follower.online).count();
-        online.of(&[("shard", &shard)], count);
+    for (labels, followers) in &followers {
+        online.of(labels, followers.iter().filter(|follower| follower.online).count());
     }
     let help = "How long a replica has been behind without progress.";
     let mut lag = page.gauge("redis_connected_slave_lag_seconds", help);
-    for (shard, follower) in followers.iter().flat_map(|(s, all)| all.iter().map(move |f| (s, f))) {
-        lag.of(&[("shard", &shard), ("node", &follower.node.0)], follower.lag.as_secs_f64());
+    for (labels, follower) in followers.iter().flat_map(|(l, all)| all.iter().map(move |f| (l, f)))
+    {
+        let labels = [&labels[..], &[("node", &follower.node.0)]].concat();
+        lag.of(&labels, follower.lag.as_secs_f64());
     }
     write_process(&mut page, node);
     page.finish()
+}
+
+/// `None`: its instance was deleted.
+fn labels<'a>(
+    replica: &'a ShardShared,
+    topology: &'a v1::Topology,
+) -> Option<Vec<(&'static str, &'a dyn Display)>> {
+    let shard = ("shard", &replica.shard.0 as &dyn Display);
+    match replica.instance {
+        InstanceId::DEFAULT => Some(vec![shard]),
+        instance => Some(vec![("cache", &topology.instance(instance)?.name), shard]),
+    }
 }
 
 /// What the node takes on its machine's disks. Reads directories, so it may block.

@@ -20,7 +20,7 @@ mod statistics;
 
 use crate::shared::NodeShared;
 use crate::shared::messages::{HostEvent, ToExecutor};
-use crate::shared::replica::ShardShared;
+use crate::shared::replica::{Settings, ShardShared};
 use crate::storage::marker::Position;
 use checkpoint::CheckpointJob;
 use holdfast_consensus::Committed;
@@ -33,7 +33,6 @@ use holdfast_platform::{clock, faults};
 use holdfast_proto::frame::{BatchHeader, RecordHeader, RecordOp};
 use holdfast_proto::ids::LogIndex;
 use holdfast_proto::parameters::ClusterSettings;
-use holdfast_proto::v1;
 use memory::Memory;
 use notifier::Notifier;
 use poison::Guard;
@@ -69,7 +68,7 @@ pub(crate) struct Start {
     /// The last entry on the disk, committed or not.
     pub(crate) log_end: LogIndex,
     pub(crate) folder: PathBuf,
-    pub(crate) spec: Arc<v1::ClusterSpec>,
+    pub(crate) settings: Settings,
 }
 
 pub(crate) struct Executor {
@@ -99,7 +98,7 @@ pub(crate) struct Executor {
 
 impl Executor {
     pub(crate) fn new(start: Start) -> Self {
-        let Start { node, shared, inbox, engine, applied, log_end, folder, spec } = start;
+        let Start { node, shared, inbox, engine, applied, log_end, folder, settings } = start;
         let marker = &shared.marker;
         let mut pipeline = Pipeline::default();
         if let Some(id) = marker.take_poison_request() {
@@ -113,7 +112,7 @@ impl Executor {
             settings: ClusterSettings::default(),
             outcomes: Outcomes::new(),
             replies: Replies::with_commit_queue(Arc::clone(&shared.commit_queue)),
-            notifier: Notifier::new(Arc::clone(&node), Arc::clone(&shared)),
+            notifier: Notifier::new(Arc::clone(&shared)),
             pipeline,
             reads: Reads::default(),
             duties: Duties::default(),
@@ -133,7 +132,7 @@ impl Executor {
             engine,
             applied,
         };
-        executor.take_settings(&spec);
+        executor.take_settings(&settings);
         executor.reconfigure_engine();
         executor.publish();
         executor.note_loaded();
@@ -146,7 +145,7 @@ impl Executor {
         self.shared.marker.step();
         let begun = self.checkpoint.is_running().then(clock::instant);
         self.reads.begin_turn();
-        self.replies.refresh(&self.node.links);
+        self.replies.refresh(&self.shared.links);
         let told = !inputs.is_empty();
         for input in inputs.drain(..) {
             if self.reads.holds.is_active() {
@@ -260,7 +259,7 @@ impl Executor {
             ToExecutor::Scrub => self.scrub(),
             ToExecutor::ReadsFailed(tokens) => self.refuse_rounds(&tokens),
             ToExecutor::Restore(index) => self.restore(index),
-            ToExecutor::Settings(spec) => self.take_settings(&spec),
+            ToExecutor::Settings(settings) => self.take_settings(&settings),
             ToExecutor::Digest(answer) => {
                 // The asker may have given up.
                 let _ = answer.send((self.engine.digest().to_vec(), self.applied));
@@ -363,7 +362,7 @@ impl Executor {
         }
     }
 
-    fn take_settings(&mut self, spec: &v1::ClusterSpec) {
+    fn take_settings(&mut self, Settings { spec, busy_neighbours }: &Settings) {
         for parameter in self.settings.take(spec) {
             tracing::error!(
                 parameter,
@@ -375,7 +374,7 @@ impl Executor {
         self.shared.execution.script_time_max_ms.store(script_time_max_ms, Ordering::Relaxed);
 
         self.checkpoint.configure(self.settings.save_points(spec.persistence()));
-        self.configure_memory(spec.memory_divisor());
+        self.configure_memory(spec.memory_divisor(), *busy_neighbours);
         self.inform_scripts();
         self.notifier.configure(&mut self.engine, &self.settings, self.memory.limit.shards());
     }

@@ -105,7 +105,7 @@ impl Executor {
     fn execute_cheap(&mut self, inputs: &mut Vec<ToExecutor>) {
         self.pipeline.is_inline = true;
         self.shared.marker.step();
-        self.replies.refresh(&self.node.links);
+        self.replies.refresh(&self.shared.links);
         inputs.drain(..).for_each(|input| self.handle(input));
         self.execute_next();
         self.replies.flush();

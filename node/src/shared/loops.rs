@@ -77,7 +77,7 @@ impl Loops {
             ToConsensus::Peer(messages) => return self.deal(messages, put),
             // Any loop passes it on.
             ToConsensus::Tell(_) => 0,
-            ToConsensus::Writes(ref chunk) => self.index_of(chunk.shard),
+            ToConsensus::Writes(_, ref chunk) => self.index_of(chunk.shard),
             ToConsensus::Open(ref parts) => self.index_of(parts.handle.shared.shard),
             ToConsensus::Internal { shard, .. }
             | ToConsensus::Executed { shard, .. }

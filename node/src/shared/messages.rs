@@ -2,7 +2,7 @@
 
 use crate::hosting;
 use crate::shared::records::{InternalRecord, WriteChunk};
-use crate::shared::replica::ShardShared;
+use crate::shared::replica::{Settings, ShardShared};
 use crate::storage::checkpoint_disk::CheckpointEvent;
 use crate::storage::marker::Position;
 use bytes::Bytes;
@@ -11,7 +11,7 @@ use holdfast_link::Ticket;
 use holdfast_platform::sync::Mailbox;
 use holdfast_platform::sync::Turns;
 use holdfast_proto::frame::ReadHeader;
-use holdfast_proto::ids::{LogIndex, NodeId, RaftId, ShardId, Term, WorkerId};
+use holdfast_proto::ids::{InstanceId, LogIndex, NodeId, RaftId, ShardId, Term, WorkerId};
 use holdfast_proto::v1;
 use holdfast_proto::v1::order_request::Order;
 use std::ops::Range;
@@ -20,7 +20,8 @@ use tokio::sync::oneshot;
 
 /// What the consensus thread is told.
 pub(crate) enum ToConsensus {
-    Writes(WriteChunk),
+    /// From a link of that instance.
+    Writes(InstanceId, WriteChunk),
     /// Records that the primary's executor wants in the log.
     Internal {
         shard: ShardId,
@@ -95,6 +96,7 @@ pub(crate) enum ToConsensus {
 /// See [`holdfast_proto::inquiry::PROGRESS`].
 #[derive(Clone, Copy)]
 pub(crate) struct ProgressQuestion {
+    pub(crate) instance: InstanceId,
     pub(crate) worker: WorkerId,
     pub(crate) tag: u64,
     /// What the executor had applied when the read was due: all earlier writes of its client.
@@ -109,6 +111,8 @@ pub(crate) struct GroupParts {
     pub(crate) seed: u64,
     /// This replica's share of its node.
     pub(crate) queue_bytes: u64,
+    /// The same if all replicas are busy.
+    pub(crate) fair_queue_bytes: u64,
     pub(crate) persistence: v1::PersistenceMode,
     /// The shard's last one.
     pub(crate) recovery: v1::ShardRecovery,
@@ -169,8 +173,8 @@ pub(crate) enum ToExecutor {
     ReadsFailed(Vec<u64>),
     /// A checkpoint that was pulled from the leader takes the place of the state.
     Restore(LogIndex),
-    /// Cluster-wide settings (Redis parameter names).
-    Settings(Arc<v1::ClusterSpec>),
+    /// They have changed.
+    Settings(Settings),
     /// Answered with the index of a ReadIndex round, if that succeeds.
     Confirm(oneshot::Sender<LogIndex>),
     /// Digest and the index that it belongs to.

@@ -12,16 +12,15 @@ use crate::shared::loops::Loops;
 use crate::shared::messages::{HostEvent, ShardHandle, ToConsensus};
 use crate::storage::checkpoint_disk::CheckpointDisk;
 use holdfast_consensus::log::writer::LogWriterHandle;
-use holdfast_engine::EngineLimits;
-use holdfast_link::LinkTable;
+use holdfast_link::LinkTables;
 use holdfast_memory::Activity;
 use holdfast_platform::mtls::Mtls;
 use holdfast_platform::room::Room;
 use holdfast_platform::stop::Stop;
 use holdfast_platform::sync::lock;
-use holdfast_proto::ids::{NodeId, RaftId, ShardId};
+use holdfast_proto::ids::{InstanceId, NodeId, RaftId, ShardId};
 use holdfast_proto::v1;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicI32, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
@@ -49,7 +48,7 @@ pub(crate) struct NodeShared {
     pub(crate) put_back_up_to: RaftId,
     pub(crate) clock: ClusterClock,
     pub(crate) consensus: Loops,
-    pub(crate) links: Arc<LinkTable>,
+    pub(crate) links: Arc<LinkTables>,
     pub(crate) shards: Registry,
     pub(crate) log: LogWriterHandle,
     pub(crate) checkpoints: Box<dyn CheckpointDisk>,
@@ -57,9 +56,6 @@ pub(crate) struct NodeShared {
     pub(crate) suspect: Mutex<()>,
     /// The persistence mode that the log writer was last told.
     pub(crate) persistence: AtomicI32,
-    /// What the host has proposed last; executors hear of it later. Held while limits are proposed, so that older ones
-    /// never follow newer ones into a log.
-    pub(crate) limits: Mutex<Option<EngineLimits>>,
     pub(crate) room: Arc<Room>,
     pub(crate) stop: Stop,
 }
@@ -81,18 +77,24 @@ impl NodeShared {
 pub(crate) struct Registry {
     version: AtomicUsize,
     shards: Mutex<BTreeMap<ShardId, ShardHandle>>,
+    /// The keys of `shards`, by instance.
+    by_instance: Mutex<BTreeSet<(InstanceId, ShardId)>>,
     /// Removed, and their executors may still be at something that never ends.
     closing: Mutex<BTreeMap<ShardId, ShardHandle>>,
 }
 
 impl Registry {
     pub(crate) fn insert(&self, handle: ShardHandle) {
+        lock(&self.by_instance).insert((handle.shared.instance, handle.shared.shard));
         lock(&self.shards).insert(handle.shared.shard, handle);
         self.version.fetch_add(1, Ordering::Release);
     }
 
     pub(crate) fn remove(&self, shard: ShardId) -> Option<ShardHandle> {
         let removed = lock(&self.shards).remove(&shard);
+        if let Some(handle) = &removed {
+            lock(&self.by_instance).remove(&(handle.shared.instance, shard));
+        }
         self.version.fetch_add(1, Ordering::Release);
         removed
     }
@@ -122,6 +124,12 @@ impl Registry {
 
     pub(crate) fn all(&self) -> Vec<ShardHandle> {
         lock(&self.shards).values().cloned().collect()
+    }
+
+    pub(crate) fn of_instance(&self, instance: InstanceId) -> Vec<ShardHandle> {
+        let by_instance = lock(&self.by_instance);
+        let own = by_instance.range((instance, ShardId(0))..=(instance, ShardId(u32::MAX)));
+        own.filter_map(|(_, shard)| self.get(*shard)).collect()
     }
 
     /// The memory that all replicas count as theirs.

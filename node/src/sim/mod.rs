@@ -9,13 +9,14 @@ mod checkpoints;
 mod executors;
 mod hosted;
 
+use crate::host::HAND_OVER_TIMEOUT;
 use crate::host::open::salvage;
 use crate::host::open::{self, Opened, ReplicaDisk};
-use crate::host::{HAND_OVER_TIMEOUT, spread};
+use crate::host::spread::Spread;
 use crate::hosting::{self, Effect, Hosting, Opening};
 use crate::raft::{ConsensusLoop, Peers, Shell};
 use crate::server::heartbeat;
-use crate::server::link::{Reader, server, welcome};
+use crate::server::link::{InstanceLink, Reader, server, welcome};
 use crate::shard;
 use crate::shared::cluster_clock::ClusterClock;
 use crate::shared::loops::Loops;
@@ -35,7 +36,6 @@ use holdfast_consensus::{
     Committed, LogReader, LogStore, LogWrite, ReplicaConfig, Role, StoredState,
 };
 use holdfast_engine::{CheckpointSummary, Engine, EngineConfig};
-use holdfast_link::Link;
 use holdfast_link::server::take_hello;
 use holdfast_memory::Waste;
 use holdfast_memory::pool::{Account, Class};
@@ -45,7 +45,7 @@ use holdfast_platform::stop::{Stop, StopReason};
 use holdfast_platform::sync::Turn as _;
 use holdfast_platform::sync::lock;
 use holdfast_proto::frame::whole_frames_len;
-use holdfast_proto::ids::{LogIndex, NodeId, RaftId, ShardId, Term, WorkerId};
+use holdfast_proto::ids::{LogIndex, NodeId, RaftId, ShardId, Term};
 use holdfast_proto::v1;
 use holdfast_proto::v1::order_request::Order;
 use hosted::{Hosted, PAUSE_POLL, Pause};
@@ -233,8 +233,7 @@ impl PendingOrder {
 
 /// One proxy worker's connection, as the node sees it.
 pub struct Connection {
-    link: Option<Arc<Link>>,
-    worker: WorkerId,
+    link: Option<InstanceLink>,
     input: BytesMut,
 }
 
@@ -260,7 +259,7 @@ pub struct SimNode {
     executors: Executors,
     committed: Vec<History>,
     hosting: Hosting,
-    topology: Arc<v1::Topology>,
+    spread: Spread,
     to_load: BTreeMap<ShardId, Opening>,
     closing: BTreeMap<ShardId, Closing>,
     events: mpsc::UnboundedReceiver<HostEvent>,
@@ -309,7 +308,6 @@ impl SimNode {
             checkpoints: Box::new(start.checkpoints.clone()),
             suspect: Mutex::default(),
             persistence: AtomicI32::default(),
-            limits: Mutex::default(),
             room: Arc::clone(&start.room),
             stop: Stop::default(),
         });
@@ -321,7 +319,7 @@ impl SimNode {
             executors: Executors::default(),
             committed: Vec::new(),
             hosting: Hosting::new(shared.node, stored),
-            topology: Arc::default(),
+            spread: Spread::default(),
             to_load: BTreeMap::new(),
             closing: BTreeMap::new(),
             events,
@@ -338,8 +336,7 @@ impl SimNode {
 
     /// What the cluster looks like now.
     pub fn topology(&mut self, topology: &Arc<v1::Topology>) {
-        self.topology = Arc::clone(topology);
-        spread(&self.shared, topology);
+        self.spread.follow(&self.shared, topology);
         self.step_hosting(hosting::Input::Topology(Arc::clone(topology)));
     }
 
@@ -383,9 +380,9 @@ impl SimNode {
         self.executors
             .hosted
             .insert(shard, Hosted { raft_id, executor, shared, inbox, next_duty, pause, held });
+        self.spread.configure(&handle);
         self.shared.shards.insert(handle);
         self.shared.consensus.send(ToConsensus::Open(Box::new(parts)));
-        spread(&self.shared, &self.topology);
     }
 
     fn step_hosting(&mut self, input: hosting::Input) {
@@ -650,7 +647,7 @@ impl SimNode {
 
     /// A proxy worker connects.
     pub fn connect(&self) -> Connection {
-        Connection { link: None, worker: WorkerId::default(), input: BytesMut::new() }
+        Connection { link: None, input: BytesMut::new() }
     }
 
     /// Bytes of a proxy worker. An error: the connection is to be closed.
@@ -661,17 +658,16 @@ impl SimNode {
                 return Ok(());
             }
             let hello = take_hello(&server(&self.shared), &mut connection.input)?;
-            connection.worker = hello.worker;
             connection.link = Some(welcome(&self.shared, hello));
         }
         let link = connection.link.as_ref().context("just opened")?;
-        let mut reader = Reader::new(&self.shared, link, connection.worker);
+        let mut reader = Reader::new(&self.shared, link);
         Ok(reader.handle(&mut connection.input)?)
     }
 
     /// What waits to be written to a proxy worker, and whether the connection is to be closed.
     pub fn link_output(&self, connection: &Connection) -> (Vec<u8>, bool) {
-        connection.link.as_ref().map_or((Vec::new(), false), |link| link.try_take())
+        connection.link.as_ref().map_or((Vec::new(), false), |it| it.link.try_take())
     }
 
     /// A proxy worker's connection is gone.

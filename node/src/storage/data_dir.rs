@@ -8,7 +8,7 @@
 //! topology         the last topology heard of
 //! raft/            the log of all replicas
 //! log-opened       {instance} {count} of the last opening of the log; raft/ has the same, or is another log
-//! shard-<id>/      replica.json and the checkpoints of one replica
+//! shard-<id>/      the checkpoints of one replica, and the id of its instance unless that is `default`
 //! kept/            data of only copies whose shards went on without them
 //! ```
 

@@ -7,5 +7,6 @@ pub(crate) mod kept;
 pub(crate) mod loads;
 pub(crate) mod long_replay;
 pub(crate) mod marker;
+pub(crate) mod owner;
 pub(crate) mod topology_cache;
 pub(crate) mod trial_load;

@@ -47,11 +47,12 @@ pub fn needs_bridge(data_dir: &Path) -> bool {
     decode(&bytes).is_some_and(|topology| holdfast_proto::level::needs_bridge(topology.level))
 }
 
-/// Keeps what a node needs of it, so not the clients' passwords.
+/// Keeps what a node needs of it, so not the clients' users and passwords.
 pub(crate) fn save(path: &Path, topology: &v1::Topology) -> io::Result<()> {
     let mut kept = topology.clone();
-    if let Some(spec) = &mut kept.spec {
+    for spec in kept.specs_mut() {
         spec.password.clear();
+        spec.users.clear();
     }
     let content = kept.encode_to_vec();
     let sum = crc32fast::hash(&content).to_le_bytes();

@@ -11,7 +11,7 @@ use holdfast_proto::frame::{
     AnswerStatus, LINK_VERSION, ReadOp, ReadRequest, RecordHeader, RecordOp, Request, Response,
     begin_write,
 };
-use holdfast_proto::ids::{NodeId, ShardId, WorkerId};
+use holdfast_proto::ids::{InstanceId, NodeId, ShardId, WorkerId};
 use holdfast_proto::resp::encode;
 use holdfast_proto::slot::Slot;
 use holdfast_proto::v1;
@@ -348,6 +348,16 @@ impl Link {
         worker: u64,
         founding: u64,
     ) -> std::io::Result<Self> {
+        Self::open(addr, node, worker, founding, InstanceId::DEFAULT)
+    }
+
+    pub(crate) fn open(
+        addr: &str,
+        node: u64,
+        worker: u64,
+        founding: u64,
+        instance: InstanceId,
+    ) -> std::io::Result<Self> {
         let stream = TcpStream::connect(addr)?;
         stream.set_nodelay(true)?;
         let mut link = Self { stream, buffer: BytesMut::new(), node };
@@ -358,7 +368,7 @@ impl Link {
             worker: WorkerId(worker),
             nested_calls: false,
             tracked_keys: false,
-            instance: holdfast_proto::ids::InstanceId::DEFAULT,
+            instance,
             founding: holdfast_proto::topology::Founding(founding),
             node: holdfast_proto::ids::NodeId(node),
         })?;
@@ -436,6 +446,8 @@ pub(crate) struct Client<'a> {
     cluster: &'a v1::Topology,
     pub(crate) worker: u64,
     pub(crate) shard: ShardId,
+    /// That its links name; at first the shard's.
+    pub(crate) instance: InstanceId,
     pub(crate) link: Option<Link>,
     seqs: HashMap<Slot, u64>,
     tag: u64,
@@ -452,6 +464,7 @@ impl<'a> Client<'a> {
             cluster,
             worker,
             shard,
+            instance: cluster.shard(shard).map_or_default(v1::ShardInfo::instance),
             link: None,
             seqs: HashMap::new(),
             tag: 0,
@@ -533,7 +546,7 @@ impl<'a> Client<'a> {
         if self.link.is_none() {
             self.turn += 1;
             let node = &self.cluster.nodes[(self.turn % self.cluster.nodes.len() as u64) as usize];
-            self.link = Some(Link::connect(&node.link_addr, node.id, self.worker)?);
+            self.link = Some(Link::open(&node.link_addr, node.id, self.worker, 0, self.instance)?);
         }
         let link = self.link.as_mut().unwrap();
         link.send_bytes(frame)?;

@@ -5,6 +5,7 @@ use crate::shard::EXECUTOR_STACK_BYTES;
 use crate::storage::kept::{self, Kept};
 use crate::storage::loads::{Advice, KEEPING, Loads};
 use crate::storage::marker::Life;
+use crate::storage::owner;
 use anyhow::Context;
 use holdfast_backup::agent::restore;
 use holdfast_consensus::log::is_only_voter;
@@ -42,7 +43,18 @@ impl DataDisk {
         let topology = self.topology.borrow().clone();
         let info = topology.shards.iter().find(|info| info.id() == shard);
         let was_open = lock(&self.opened).contains(&shard);
-        if info.is_none() && was_open {
+        let instance = match info {
+            Some(info) => info.instance(),
+            None => owner::read(&self.folder(shard)).context("read whose it is")?,
+        };
+        let is_missing = topology.uuid_of(instance).is_none();
+        // Sentinels that went on from an earlier state may never have heard of it.
+        let is_forgotten = is_missing && instance.0 > topology.last_instance_id;
+        if is_missing && !is_forgotten {
+            self.backups.forget(shard);
+            return Ok(());
+        }
+        if info.is_none() && was_open && !is_forgotten {
             // It has handed its slots over itself.
             return Ok(());
         }
@@ -53,12 +65,14 @@ impl DataDisk {
             is_only = is_only_voter(&**log, shard, &stored);
         });
         let is_only = is_only.context("read who votes")?;
-        let may_be_last = is_only || info.is_some_and(|info| !has_live_majority(&topology, info));
+        let may_be_last =
+            is_only || is_forgotten || info.is_some_and(|info| !has_live_majority(&topology, info));
         let may_have_more = info.is_some_and(|info| was_restored_since(info, &stored));
         if !may_be_last && !may_have_more {
             return Ok(());
         }
-        let spec = topology.spec.clone().unwrap_or_default();
+        let spec =
+            topology.spec_of(instance).or(topology.spec.as_ref()).cloned().unwrap_or_default();
         let config = engine_config(&self.node.cluster_id, &spec);
         let node = self.node.node;
         let fate = match self.replay_to_keep(shard, &stored, log, config, may_be_last) {
@@ -84,7 +98,9 @@ impl DataDisk {
                 )
             }
         };
-        let text = if is_only {
+        let text = if is_forgotten {
+            format!("the sentinels know nothing of the instance of shard {shard:#}. {fate}")
+        } else if is_only {
             format!("shard {shard:#} was given up while its only replica was away. {fate}")
         } else {
             format!(

@@ -9,12 +9,13 @@ use crate::raft::{TICK, recovery_of};
 use crate::shard::{self, Executor};
 use crate::shared::NodeShared;
 use crate::shared::messages::{GroupParts, ShardHandle};
-use crate::shared::replica::{LongEntries, ShardShared};
+use crate::shared::replica::{LongEntries, Settings, ShardShared};
 use crate::storage::checkpoint_disk::load_checkpoint;
 use crate::storage::checkpoint_files::{self};
 use crate::storage::data_dir::DataDir;
 use crate::storage::loads::{self, Advice, Loads};
 use crate::storage::marker::Life;
+use crate::storage::owner;
 use anyhow::Context;
 use holdfast_backup::agent::Backups;
 use holdfast_backup::agent::restore::{self, Restored};
@@ -29,7 +30,7 @@ use holdfast_platform::sync::Mailbox;
 use holdfast_platform::sync::Turns;
 use holdfast_platform::sync::lock;
 use holdfast_proto::frame::BatchHeader;
-use holdfast_proto::ids::{LogIndex, RaftId, ShardId, Term};
+use holdfast_proto::ids::{InstanceId, LogIndex, RaftId, ShardId, Term};
 use holdfast_proto::parameters::ClusterSettings;
 use holdfast_proto::v1;
 use std::collections::{BTreeMap, BTreeSet};
@@ -77,6 +78,9 @@ pub(crate) trait ReplicaDisk: Send + Sync {
     fn tidy(&self, _shard: ShardId, _recorded: Option<LogIndex>) -> anyhow::Result<()> {
         Ok(())
     }
+
+    /// See [`owner`].
+    fn note_owner(&self, _shard: ShardId, _instance: InstanceId) {}
 
     /// Writes to the log, ahead of what is read from then on.
     fn write_log(&self, write: LogWrite) -> anyhow::Result<()>;
@@ -237,6 +241,13 @@ impl ReplicaDisk for DataDisk {
             .context("remove an unfinished checkpoint")
     }
 
+    fn note_owner(&self, shard: ShardId, instance: InstanceId) {
+        // The replica runs all the same. At worst its data are kept in vain once its instance is deleted.
+        if let Err(error) = owner::note(&self.folder(shard), instance) {
+            tracing::warn!(%shard, %error, "the instance of the replica is not noted on disk");
+        }
+    }
+
     fn write_log(&self, write: LogWrite) -> anyhow::Result<()> {
         self.node.log.write(vec![write]);
         Ok(())
@@ -393,7 +404,8 @@ pub(crate) fn open(
     }
     let found = find(disk, &what.info, &what.replica, put_back, engine_config.clone())?;
     let mut config = ReplicaConfig { cut_in: found.cut_in, put_back, ..replica_config(what, seed) };
-    let queue_bytes = queue_bytes(node.memory_bytes, what.placed as u64);
+    let [queue_bytes, fair_queue_bytes] = [what.crowd.busy(), what.crowd.all()]
+        .map(|count| queue_bytes(node.memory_bytes, count as u64));
     config.limit_queues(queue_bytes);
     tune(&mut config);
     let log_end = found.stored.as_ref().map_or(LogIndex(0), |stored| stored.last.0);
@@ -407,7 +419,19 @@ pub(crate) fn open(
         other => anyhow::Error::new(other).context(format!("{shard}: start the replica")).into(),
     })?;
     let marker = node.checkpoints.marker(&disk.folder(shard), raft_id);
-    let shared = Arc::new(ShardShared::new(shard, raft_id, found.last_entry_ms, marker));
+    let instance = what.info.instance();
+    disk.note_owner(shard, instance);
+    let links = (instance, node.links.of(instance));
+    let settings =
+        Settings { spec: Arc::clone(&what.spec), busy_neighbours: what.crowd.busy_neighbours() };
+    let shared = Arc::new(ShardShared::new(
+        shard,
+        raft_id,
+        links,
+        settings.clone(),
+        found.last_entry_ms,
+        marker,
+    ));
     shared.checkpoints.recorded_index.store(found.applied.0, Ordering::Relaxed);
     *lock(&shared.checkpoints.long_entries) = long;
     shared.engine.get_or_init(|| engine_config);
@@ -426,12 +450,19 @@ pub(crate) fn open(
         applied: found.applied,
         log_end,
         folder: disk.folder(shard),
-        spec: Arc::clone(&what.spec),
+        settings,
     });
     let persistence = what.spec.persistence();
     let recovery = what.info.recovery.clone().unwrap_or_default();
-    let parts =
-        GroupParts { replica, handle: handle.clone(), seed, persistence, recovery, queue_bytes };
+    let parts = GroupParts {
+        replica,
+        handle: handle.clone(),
+        seed,
+        persistence,
+        recovery,
+        queue_bytes,
+        fair_queue_bytes,
+    };
     Ok(Opened { handle, executor, parts })
 }
 

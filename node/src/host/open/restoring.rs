@@ -68,9 +68,9 @@ pub(super) fn restore_if_due(
 impl DataDisk {
     pub(super) fn restore_from_store(&self, what: &Opening) -> anyhow::Result<Restored> {
         let (shard, folder) = (what.shard(), self.folder(what.shard()));
-        let (Opening { info, replica, spec, .. }, empty) =
+        let (Opening { info, replica, spec, uuid, .. }, empty) =
             (what, engine_config_of(&self.node.cluster_id, what));
-        let mut successor = Successor { info, replica, spec, empty, kept: None };
+        let mut successor = Successor { info, replica, spec, uuid, empty, kept: None };
         let replay = LongReplay::new(&folder, shard);
         let mut target = Directory { shard, folder: &folder, kept: None, replay };
         if !self.has_store() && info.slots.is_empty() {

@@ -294,7 +294,7 @@ impl Group {
     /// read them: else each primary in turn would end at the try.
     pub(super) fn drop_entries_beyond_memory(&mut self, now: Duration, shell: &Shell) {
         let Some(long) = *lock(&self.shared.checkpoints.long_entries) else { return };
-        let is_urgent = !long.are_borne(shell.node.memory_bytes, shell.node.shards.used_memory());
+        let is_urgent = !long.are_borne(shell.node.memory_bytes, shell.data_bytes());
         let checkpoint = LogIndex(self.replica.status().checkpoint_index);
         if long.last > checkpoint {
             if is_urgent && now >= self.disks.hurry_from {
@@ -454,7 +454,7 @@ impl Group {
         }
         let shard = shared.shard;
         shared.limits.set_out_of_room(out);
-        shell.node.links.broadcast(&Response::OutOfRoom { shard, out });
+        shared.links.broadcast(&Response::OutOfRoom { shard, out });
         let (kind, text) = if out {
             ("disk-full", "writes are refused: the disks of its replicas are full")
         } else {

@@ -146,7 +146,12 @@ impl Group {
             }
             None => {
                 let requests = &batch.requests[BATCH_HEADER_LEN..];
-                answer_chunk(&mut shell.replies, requests, AnswerStatus::Busy, &[]);
+                answer_chunk(
+                    shell.replies(self.shared.instance),
+                    requests,
+                    AnswerStatus::Busy,
+                    &[],
+                );
                 self.executing.batch = None;
             }
         }
@@ -208,7 +213,7 @@ impl Group {
     /// In each tick.
     pub(super) fn look_at_execution(&mut self, now: Duration, shell: &Shell) {
         self.executing.disk_bytes = None;
-        let is_degraded = self.executing.has_batch() && self.is_degraded(shell);
+        let is_degraded = self.executing.has_batch() && self.is_degraded();
         self.executing.degraded_since =
             is_degraded.then(|| self.executing.degraded_since.unwrap_or(now));
         let is_late = |(since, order, _): &mut (Duration, _, _)| {
@@ -250,11 +255,11 @@ impl Group {
     }
 
     /// It is also true for a moment after each check of the quorum, which clears `active`.
-    fn is_degraded(&self, shell: &Shell) -> bool {
+    fn is_degraded(&self) -> bool {
         let is_live = |peer: &&PeerProgress| {
             peer.voter && peer.active && !self.absent.contains(&peer.raft_id)
         };
-        self.leads && self.replica.progress().iter().filter(is_live).count() < shell.replicas
+        self.leads && self.replica.progress().iter().filter(is_live).count() < self.planned_voters
     }
 
     /// Whether the script that has run since then keeps a degraded shard from its next membership change, or from making
@@ -297,11 +302,16 @@ impl Group {
         let error = if shared.execution.script.is_function() { BUSY_FUNCTION } else { BUSY_SCRIPT }
             .as_bytes();
         for chunk in self.pending.take_clients() {
-            answer_chunk(&mut shell.replies, chunk.records(), AnswerStatus::Busy, error);
+            answer_chunk(
+                shell.replies(self.shared.instance),
+                chunk.records(),
+                AnswerStatus::Busy,
+                error,
+            );
         }
         // Only the executor has their commands, which may be FUNCTION STATS. Without an error they are sent again.
         for (worker, tag) in lock(&shared.execution.parked_reads).drain(..) {
-            shell.replies.answer(worker, tag, AnswerStatus::Busy, &[]);
+            shell.replies(shared.instance).answer(worker, tag, AnswerStatus::Busy, &[]);
         }
         for input in self.handle.executor.extract(|input| matches!(input, ToExecutor::Reads(_))) {
             let ToExecutor::Reads(batch) = input else { continue };
@@ -312,7 +322,7 @@ impl Group {
                 let (status, reply) = stats
                     .as_ref()
                     .map_or((AnswerStatus::Busy, error), |it| (AnswerStatus::Reply, it));
-                shell.replies.answer(batch.worker, read.header.tag, status, reply);
+                shell.replies(shared.instance).answer(batch.worker, read.header.tag, status, reply);
             }
         }
     }

@@ -103,6 +103,8 @@ pub(crate) struct Group {
     volatile: bool,
     /// The number of the last recovery that is known to lose nothing.
     lossless: Option<u64>,
+    /// How many voters the shard is planned to have.
+    planned_voters: usize,
     /// Records in our latest entry.
     last_count: u32,
     /// Writes gather until then; `None`: they do not.
@@ -153,11 +155,13 @@ impl Group {
             retiring: Ranges::default(),
             given_to_executor: LogIndex(0),
             unapplied: (0, 0),
-            apply_lag: ApplyLag::new(parts.queue_bytes, &Account::new(Class::Replication)),
+            apply_lag: ApplyLag::new(parts.queue_bytes, &Account::new(Class::Replication))
+                .with_fair_share(parts.fair_queue_bytes),
             synced: parts.persistence == v1::PersistenceMode::AofAlways,
             volatile: parts.persistence == v1::PersistenceMode::None,
             lossless: parts.recovery.lossless.then_some(parts.recovery.number),
             sync_points: SyncPoints::default(),
+            planned_voters: 0,
             last_count: 0,
             gather_until: None,
             followers: BTreeMap::new(),
@@ -188,7 +192,12 @@ impl Group {
             self.pending.push(chunk);
         } else {
             let payload = self.not_primary();
-            answer_chunk(&mut shell.replies, chunk.records(), AnswerStatus::NotPrimary, &payload);
+            answer_chunk(
+                shell.replies(self.shared.instance),
+                chunk.records(),
+                AnswerStatus::NotPrimary,
+                &payload,
+            );
         }
     }
 
@@ -199,14 +208,15 @@ impl Group {
         }
     }
 
-    /// The cluster goes by another persistence mode.
-    pub(crate) fn follow_persistence(&mut self, mode: v1::PersistenceMode) {
-        self.synced = mode == v1::PersistenceMode::AofAlways;
-        self.volatile = mode == v1::PersistenceMode::None;
-    }
-
-    /// Takes part in the recovery that the topology names.
-    pub(crate) fn follow_recovery(&mut self, now: Duration, shard: &v1::ShardInfo) {
+    /// Goes by what the topology says of its shard and instance, and takes part in the recovery that it names.
+    pub(crate) fn follow(&mut self, now: Duration, topology: &v1::Topology) {
+        if let Some(mode) = topology.spec.as_ref().map(v1::ClusterSpec::persistence) {
+            self.synced = mode == v1::PersistenceMode::AofAlways;
+            self.volatile = mode == v1::PersistenceMode::None;
+        }
+        let spec = topology.spec_of(self.shared.instance);
+        self.planned_voters = spec.map_or(0, |spec| spec.replicas as usize);
+        let Some(shard) = topology.shard(self.shard()) else { return };
         let lossless = shard.recovery.as_ref().filter(|recovery| recovery.lossless);
         self.lossless = self.lossless.max(lossless.map(|recovery| recovery.number));
         if let Some(recovery) = recovery_of(shard, self.shared.raft_id) {
@@ -539,8 +549,7 @@ impl Group {
                     message.loads =
                         self.shared.progress.loads.load(Ordering::Relaxed) || self.is_stale();
                     message.memory_beside_data =
-                        holdfast_memory::left_beside(|| shell.node.shards.used_memory())
-                            .unwrap_or(0);
+                        holdfast_memory::left_beside(|| shell.data_bytes()).unwrap_or(0);
                     let applied = self.shared.progress.applied_index();
                     message.asks_again = self.apply_lag.asks_again(now, applied);
                     self.disks.tell(&shell.node.room, message);
@@ -682,7 +691,7 @@ impl Group {
         if serving {
             // Ahead of whatever the executor hands out from now on: proxies drop messages of a node that
             // they do not know as the primary.
-            shell.node.links.broadcast(&announcement);
+            self.shared.links.broadcast(&announcement);
         }
         self.shared.role.publish_lease(self.replica.lease_until());
         self.shared.role.publish_serving(serving);
@@ -691,7 +700,7 @@ impl Group {
         self.handle.executor.send(ToExecutor::RoleChanged);
         if serving {
             // For links that were opened in between.
-            shell.node.links.broadcast(&announcement);
+            self.shared.links.broadcast(&announcement);
             shell.event(HostEvent::Serving { shard, term });
             tracing::info!(%shard, %term, "serving as primary");
         }
@@ -715,10 +724,15 @@ impl Group {
         let proposed = self.in_flight.drain(..).map(|(_, entry, _)| entry);
         let proposed = proposed.chain(self.executing.end());
         for entry in proposed {
-            answer_chunk(&mut shell.replies, &entry[BATCH_HEADER_LEN..], status, &payload);
+            answer_chunk(
+                shell.replies(self.shared.instance),
+                &entry[BATCH_HEADER_LEN..],
+                status,
+                &payload,
+            );
         }
         for chunk in self.pending.drain() {
-            answer_chunk(&mut shell.replies, chunk.records(), status, &payload);
+            answer_chunk(shell.replies(self.shared.instance), chunk.records(), status, &payload);
         }
     }
 

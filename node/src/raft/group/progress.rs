@@ -38,10 +38,10 @@ impl Group {
         shell: &mut Shell,
         question: ProgressQuestion,
     ) {
-        let ProgressQuestion { worker, tag, applied, wants_sync } = question;
+        let ProgressQuestion { instance, worker, tag, applied, wants_sync } = question;
         if !self.leads {
             let payload = self.not_primary();
-            return shell.replies.answer(worker, tag, AnswerStatus::NotPrimary, &payload);
+            return shell.replies(instance).answer(worker, tag, AnswerStatus::NotPrimary, &payload);
         }
         let points = &mut self.sync_points;
         if wants_sync
@@ -54,7 +54,7 @@ impl Group {
         }
         let mut reply = Vec::new();
         encode::bulk(&mut reply, self.describe_progress(applied).as_bytes());
-        shell.replies.answer(worker, tag, AnswerStatus::Reply, &reply);
+        shell.replies(instance).answer(worker, tag, AnswerStatus::Reply, &reply);
     }
 
     fn describe_progress(&self, applied: LogIndex) -> String {

@@ -538,7 +538,7 @@ impl Executor {
         let (mut outlet, receiver) = Outlet::new(
             Arc::clone(&self.shared),
             self.node.memory_bytes,
-            self.memory.limit.shards(),
+            self.memory.limit.sharers(),
         );
         outlet.is_patient = self.checkpoint.too_slow >= TOO_SLOW_MAX;
         let target = Target {

@@ -1,7 +1,7 @@
 //! `maxmemory`: while this replica is the primary it gives up keys, by records of its own, or has
 //! commands refused that need memory.
 //!
-//! The limit is the cluster's, and each shard has an equal share of it. It is compared with the engine's own account of
+//! The limit is the instance's, and each shard has an equal share of it. It is compared with the engine's own account of
 //! its data. What the process really takes is the matter of [`RequestAdmission`] and [`defrag`].
 
 mod defrag;
@@ -83,7 +83,7 @@ impl Memory {
         const AMPLE_BYTES: u64 = 256 << 20;
         let is_cheap = |command: Option<Coming<'_>>| command.is_some_and(|it| engine.is_cheap(it));
         entry.index <= self.replay_end
-            && growth_bytes_max() / self.limit.shards() < AMPLE_BYTES
+            && growth_bytes_max() / self.limit.sharers() < AMPLE_BYTES
             && entry.data.get(BATCH_HEADER_LEN..).is_some_and(|it| !Records::new(it).all(is_cheap))
     }
 
@@ -100,6 +100,8 @@ pub(super) struct MemoryLimit {
     max: Option<usize>,
     /// Among which the limit is shared.
     shards: u64,
+    /// Replicas of other instances with which the node is shared too.
+    busy_neighbours: u64,
     eviction: EvictionConfig,
     /// Since when a proposal is under way.
     proposed: Option<Instant>,
@@ -135,6 +137,11 @@ impl MemoryLimit {
 
     pub(super) fn shards(&self) -> u64 {
         self.shards.max(1)
+    }
+
+    /// Among how many replicas the node's memory beside the data is shared.
+    pub(super) fn sharers(&self) -> u64 {
+        self.shards() + self.busy_neighbours
     }
 
     /// For scripts of SCRIPT LOAD and libraries.
@@ -195,12 +202,12 @@ impl MemoryLimit {
             _ if nearness.is_none() => max / 2 + OVERRUN,
             EvictPolicy::NoEviction => {
                 let part = if nearness >= Some(Waste::Pressing) { PRESSED_OVERRUN_PART } else { 1 };
-                (max / NEAR_OVERRUN_PART + OVERRUN / 2 / self.shards() as usize) / part
+                (max / NEAR_OVERRUN_PART + OVERRUN / 2 / self.sharers() as usize) / part
             }
             // So much is always let in, but a node does not bear it of many shards at once.
             _ => {
                 max / NEAR_OVERRUN_PART
-                    + GROWTH_MIN_EVICTING.min(2 * OVERRUN / self.shards() as usize)
+                    + GROWTH_MIN_EVICTING.min(2 * OVERRUN / self.sharers() as usize)
             }
         };
         let mut found = self.found_excess.get().min(excess);
@@ -238,11 +245,12 @@ impl MemoryLimit {
 }
 
 impl Executor {
-    pub(super) fn configure_memory(&mut self, shards: u32) {
+    pub(super) fn configure_memory(&mut self, shards: u32, busy_neighbours: usize) {
         let former = std::mem::replace(
             &mut self.memory.limit,
             MemoryLimit::new(&self.settings, shards.into()),
         );
+        self.memory.limit.busy_neighbours = busy_neighbours as u64;
         self.memory.limit.proposed = former.proposed;
         if self.memory.limit.max == former.max {
             self.memory.limit.least_excess = former.least_excess;
@@ -264,14 +272,14 @@ impl Executor {
 
     /// What stays from one command to the next, which `maxmemory` does not count.
     pub(super) fn bound_buffers(&mut self) {
-        let bytes = queue_bytes(self.node.memory_bytes, self.memory.limit.shards()) as usize;
+        let bytes = queue_bytes(self.node.memory_bytes, self.memory.limit.sharers()) as usize;
         self.replies.share_bytes = Some(bytes / 2);
         self.statistics.slowlog.share_bytes = Some(bytes / 2);
     }
 
     /// `is_awaited`: what comes next was proposed by this primary.
     pub(super) fn bound_replies(&mut self, is_awaited: bool) {
-        let (left, shards) = (growth_bytes_max() as usize, self.memory.limit.shards() as usize);
+        let (left, shards) = (growth_bytes_max() as usize, self.memory.limit.sharers() as usize);
         self.engine.bound_replies(ReplyBounds::within(left, shards, is_awaited));
     }
 
@@ -321,7 +329,8 @@ impl Executor {
         if excess == 0 {
             return;
         }
-        let waits = self.node.links.subscribers.is_paused() || self.duties.is_stalled(self.applied);
+        let waits =
+            self.shared.links.subscribers.is_paused() || self.duties.is_stalled(self.applied);
         if waits || !self.shared.role.is_serving() || !may_propose(self.memory.limit.proposed) {
             return;
         }

@@ -6,7 +6,6 @@
 
 mod tracking;
 
-use crate::shared::NodeShared;
 use crate::shared::replica::ShardShared;
 use holdfast_engine::{Effect, Engine, Outcomes, Watched};
 use holdfast_link::{Delivery, Replies, Ticket, begin_answer, finish_answer};
@@ -37,7 +36,6 @@ pub(super) enum ReadKeys {
 }
 
 pub(super) struct Notifier {
-    node: Arc<NodeShared>,
     shared: Arc<ShardShared>,
     /// The role as of the last [`Self::follow_role`]. Other replicas tell nothing.
     primary: bool,
@@ -54,20 +52,10 @@ pub(super) struct Notifier {
 }
 
 impl Notifier {
-    pub(super) fn new(node: Arc<NodeShared>, shared: Arc<ShardShared>) -> Self {
+    pub(super) fn new(shared: Arc<ShardShared>) -> Self {
         let (primary, events, watched, tracked, tracking_limits, matching, delivery) =
             Default::default();
-        Self {
-            node,
-            shared,
-            primary,
-            events,
-            watched,
-            tracked,
-            tracking_limits,
-            matching,
-            delivery,
-        }
+        Self { shared, primary, events, watched, tracked, tracking_limits, matching, delivery }
     }
 
     pub(super) fn configure(
@@ -120,7 +108,7 @@ impl Notifier {
         if !self.primary {
             self.tracked.clear();
         }
-        let subscribers = &self.node.links.subscribers;
+        let subscribers = &self.shared.links.subscribers;
         let keys = !self.tracked.is_empty() || subscribers.any_prefix();
         let calls = subscribers.any_monitor();
         let watched = Watched { events: self.events, keys, publications: true, calls };
@@ -130,7 +118,7 @@ impl Notifier {
 
     /// Has the engine report changed keys and what scripts run while somebody wants to know.
     pub(super) fn watch_for_others(&mut self, engine: &mut Engine) {
-        let subscribers = &self.node.links.subscribers;
+        let subscribers = &self.shared.links.subscribers;
         let keys = !self.tracked.is_empty() || subscribers.any_prefix();
         if (keys, subscribers.any_monitor()) != (self.watched.keys, self.watched.calls) {
             self.watch(engine);
@@ -233,7 +221,7 @@ impl Notifier {
     /// (MONITOR), and what it was not allowed to.
     fn told_of_script(&self, worker: WorkerId, tag: u64, effects: &[Effect]) -> Vec<u8> {
         let mut out = Vec::new();
-        let watches = self.watched.calls && self.node.links.subscribers.monitors(worker);
+        let watches = self.watched.calls && self.shared.links.subscribers.monitors(worker);
         for effect in effects {
             match effect {
                 Effect::Called { db, command } if watches => push_called(&mut out, *db, command),
@@ -362,12 +350,12 @@ impl Notifier {
         let mut receivers = SmallVec::new();
         let Message { channel, sharded, .. } = *message;
         let matching = Some(&mut self.matching).filter(|matching| matching.taken() < steps_max);
-        self.node.links.subscribers.receivers(channel, sharded, matching, &mut receivers);
+        self.shared.links.subscribers.receivers(channel, sharded, matching, &mut receivers);
         if receivers.is_empty() {
             return 0;
         }
         // After the look at the registrations: a link that has one is then among the outputs.
-        replies.refresh(&self.node.links);
+        replies.refresh(&self.shared.links);
         let origin =
             Origin { slots_epoch: engine.slots_epoch(), term: self.shared.role.term_led() };
         self.delivery.send(replies, &receivers, message, brought, origin)

@@ -254,7 +254,7 @@ impl super::Notifier {
                 Effect::Changed { key } => {
                     let readers = self.tracked.remove(key);
                     let mut receivers = SmallVec::new();
-                    self.node.links.subscribers.prefix_receivers(key, &mut steps, &mut receivers);
+                    self.shared.links.subscribers.prefix_receivers(key, &mut steps, &mut receivers);
                     for worker in readers.into_iter().chain(receivers) {
                         let keys = told.entry(worker).or_default();
                         if keys.last() != Some(&&key[..]) {
@@ -270,7 +270,7 @@ impl super::Notifier {
         let held = bytes + replies.unasked().held;
         if all || (bytes > FEW_NAMES_BYTES && held as u64 > growth_bytes_max() / 4) {
             self.tracked.clear();
-            replies.refresh(&self.node.links);
+            replies.refresh(&self.shared.links);
             for worker in replies.workers() {
                 self.invalidate(replies, worker, cause(worker), &[]);
             }
@@ -288,7 +288,7 @@ impl super::Notifier {
         cause: u64,
         keys: &[&[u8]],
     ) {
-        replies.refresh(&self.node.links);
+        replies.refresh(&self.shared.links);
         let Some(out) = replies.output(worker) else { return };
         let start = out.len();
         push_invalidate(out, cause, keys);

@@ -135,12 +135,12 @@ impl Executor {
         let is_expiry_paused = pauses.is_expiry_paused(now_ms);
         shared.data.expiry_paused.store(is_expiry_paused, Ordering::Relaxed);
         shared.data.eviction_paused.store(pauses.is_eviction_paused(now_ms), Ordering::Relaxed);
-        let is_paused = is_expiry_paused || self.node.links.subscribers.is_paused();
+        let is_paused = is_expiry_paused || self.shared.links.subscribers.is_paused();
         if may_propose(self.duties.expire) && !is_paused {
             self.collect_expired(now_ms, &mut records);
         }
         // Mostly it is in the log already: the host brings it there with the new settings.
-        let newest = lock(&self.node.limits);
+        let newest = lock(&self.shared.engine_limits);
         let limits =
             newest.clone().unwrap_or_else(|| EngineLimits::of_settings(&self.settings, None));
         if may_propose(self.duties.limits) && self.engine.config().limits != limits {
@@ -158,7 +158,7 @@ impl Executor {
         let Some(stalled) = self.engine.stalled_transactions(self.shared.time.now_ms()) else {
             return;
         };
-        self.replies.refresh(&self.node.links);
+        self.replies.refresh(&self.shared.links);
         for worker in self.replies.workers() {
             self.replies.answer(worker, STALLED_TAG, AnswerStatus::Reply, &stalled);
         }
@@ -169,7 +169,7 @@ impl Executor {
         if !self.shared.role.is_serving() {
             return;
         }
-        self.replies.refresh(&self.node.links);
+        self.replies.refresh(&self.shared.links);
         let present = self.replies.workers();
         let waiters = self.engine.waiters_of_absent(&present).take(SUSPENSIONS_MAX);
         let records: Vec<_> = waiters.map(InternalRecord::suspend).collect();
@@ -202,7 +202,7 @@ impl Executor {
         let is_late =
             self.duties.due_since.take_if(|at| clock::since(*at) > LEFT_OVER_MAX).is_some();
         self.duties.due_since.get_or_insert_with(clock::instant);
-        self.replies.refresh(&self.node.links);
+        self.replies.refresh(&self.shared.links);
         let with_room = self
             .replies
             .workers_with_room(growth_bytes_max() as usize / 4, is_late.then(clock::monotonic));

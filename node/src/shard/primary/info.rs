@@ -124,7 +124,13 @@ impl Executor {
             NodeCommand::Info => encode::bulk(&mut reply, self.info().as_bytes()),
             &NodeCommand::Progress { wants_sync } => {
                 let (shard, applied) = (self.shared.shard, self.executed_index());
-                let question = ProgressQuestion { worker: to, tag: read.tag, applied, wants_sync };
+                let question = ProgressQuestion {
+                    instance: self.shared.instance,
+                    worker: to,
+                    tag: read.tag,
+                    applied,
+                    wants_sync,
+                };
                 return self.node.consensus.send(ToConsensus::Progress { shard, question });
             }
             NodeCommand::MemoryStats => self.memory_stats(&mut reply),
@@ -133,7 +139,7 @@ impl Executor {
             }
             NodeCommand::Pubsub(args) => {
                 let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
-                self.node.links.subscribers.pubsub(&args, &mut reply);
+                self.shared.links.subscribers.pubsub(&args, &mut reply);
             }
             NodeCommand::CountKeysInSlot(slot) => {
                 encode::integer(&mut reply, self.engine.count_keys_in_slot(0, *slot) as i64);
@@ -167,7 +173,7 @@ impl Executor {
         let mut text = String::new();
         let counters = &self.shared.counters;
         let load = |counter: &std::sync::atomic::AtomicU64| counter.load(Ordering::Relaxed);
-        let subscribers = &self.node.links.subscribers;
+        let subscribers = &self.shared.links.subscribers;
         let stats = self.engine.stats();
         let fields = [
             ("pubsub_channels", subscribers.names(Topic::Channel) as u64),

@@ -545,7 +545,7 @@ impl Executor {
         let is_tracked = read.flags & flags::TRACK != 0;
         // Broadcasting clients need the keys of a script whose answer is late.
         let names_keys =
-            (is_tracked || self.node.links.subscribers.any_prefix()) && reads_by_script(body);
+            (is_tracked || self.shared.links.subscribers.any_prefix()) && reads_by_script(body);
         if names_keys {
             self.engine.track_next_read();
         }

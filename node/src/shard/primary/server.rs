@@ -2,7 +2,6 @@
 
 use crate::shard::Executor;
 use crate::shard::statistics::slowlog::Entries;
-use crate::shared::NodeShared;
 use crate::shared::replica::ShardShared;
 use holdfast_engine::{Server, Status};
 use holdfast_link::Subscribers;
@@ -13,7 +12,6 @@ use smallvec::SmallVec;
 use std::sync::{Arc, Mutex};
 
 struct Node {
-    node: Arc<NodeShared>,
     shard: Arc<ShardShared>,
     edition: Edition,
     status: Status,
@@ -29,16 +27,16 @@ impl Executor {
             maxmemory: self.memory.limit.max_bytes(),
             maxmemory_policy: self.settings.maxmemory_policy.name(),
         };
-        let (node, shard) = (Arc::clone(&self.node), Arc::clone(&self.shared));
+        let shard = Arc::clone(&self.shared);
         let edition = self.settings.compatibility;
         let slowlog = Arc::clone(self.statistics.slowlog.entries());
-        self.engine.serve_in(Some(Arc::new(Node { node, shard, edition, status, slowlog })));
+        self.engine.serve_in(Some(Arc::new(Node { shard, edition, status, slowlog })));
     }
 }
 
 impl Node {
     fn subscribers(&self) -> &Subscribers {
-        &self.node.links.subscribers
+        &self.shard.links.subscribers
     }
 }
 

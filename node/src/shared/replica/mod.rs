@@ -7,20 +7,22 @@ mod limits;
 mod peers;
 mod progress;
 mod role;
+mod settings;
 mod time;
 
 pub(crate) use checkpoints::LongEntries;
 pub(crate) use execution::Execution;
 pub(crate) use peers::Follower;
 pub(crate) use progress::Stall;
+pub(crate) use settings::Settings;
 
 use crate::storage::marker::Marker;
 use holdfast_backup::agent::ArchiveProgress;
-use holdfast_engine::{Engine, EngineConfig};
-use holdfast_link::CommitQueue;
+use holdfast_engine::{Engine, EngineConfig, EngineLimits};
+use holdfast_link::{CommitQueue, LinkTable};
 use holdfast_memory::pool::{Account, Class};
 use holdfast_platform::sync::lock;
-use holdfast_proto::ids::{LogIndex, RaftId, ShardId};
+use holdfast_proto::ids::{InstanceId, LogIndex, RaftId, ShardId};
 use holdfast_proto::v1;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
@@ -32,6 +34,14 @@ pub(crate) const LOOKS_UNTIL_HUNG: u64 = 10;
 pub(crate) struct ShardShared {
     pub(crate) shard: ShardId,
     pub(crate) raft_id: RaftId,
+    pub(crate) instance: InstanceId,
+    /// Those of its instance.
+    pub(crate) links: Arc<LinkTable>,
+    /// What the host has sent the executor last.
+    pub(crate) settings: Mutex<Settings>,
+    /// What the host has proposed last; the executor hears of it later. Held while limits are proposed, so that older ones
+    /// never follow newer ones into the log.
+    pub(crate) engine_limits: Mutex<Option<EngineLimits>>,
     pub(crate) role: role::Role,
     pub(crate) time: time::Time,
     pub(crate) progress: progress::Progress,
@@ -77,10 +87,21 @@ pub(crate) struct Counters {
 }
 
 impl ShardShared {
-    pub(crate) fn new(shard: ShardId, raft_id: RaftId, opened_at_ms: u64, marker: Marker) -> Self {
+    pub(crate) fn new(
+        shard: ShardId,
+        raft_id: RaftId,
+        (instance, links): (InstanceId, Arc<LinkTable>),
+        settings: Settings,
+        opened_at_ms: u64,
+        marker: Marker,
+    ) -> Self {
         Self {
             shard,
             raft_id,
+            instance,
+            links,
+            settings: Mutex::new(settings),
+            engine_limits: Mutex::default(),
             role: Default::default(),
             time: time::Time::new(opened_at_ms),
             progress: Default::default(),
@@ -103,7 +124,14 @@ impl ShardShared {
 
     #[cfg(test)]
     pub(crate) fn for_test() -> Self {
-        Self::new(ShardId(1), RaftId(1), 0, Marker::in_memory())
+        Self::new(
+            ShardId(1),
+            RaftId(1),
+            Default::default(),
+            Settings::default(),
+            0,
+            Marker::in_memory(),
+        )
     }
 
     /// By the executor. The index comes last, so whoever reads it also sees the rest.
