@@ -29,6 +29,8 @@ pub const LEADER_HINT: &str = "holdfast-leader";
 pub const INSTANCE_HEADER: &str = "holdfast-instance";
 /// In place of an instance's name: the answer has all instances.
 pub const INSTALLATION: &str = "*";
+/// In place of an instance's name: this and its id.
+pub const INSTANCE_ID_MARK: char = '#';
 
 /// Of one attempt at one sentinel. A sentinel answers in a few milliseconds; its leader needs one
 /// round of fsyncs for a change. A guess with much room.
@@ -165,6 +167,12 @@ impl SentinelClient {
     #[must_use]
     pub fn for_instance(&self, name: &str) -> Self {
         Self { scope: Scope(Some(name.into())), ..self.clone() }
+    }
+
+    /// Like [`Self::for_instance`], but no request reaches a later instance of the same name.
+    #[must_use]
+    pub fn for_instance_id(&self, id: InstanceId) -> Self {
+        self.for_instance(&format!("{INSTANCE_ID_MARK}{}", id.0))
     }
 
     /// The same client with the topology and status of the whole installation. Its changes are about `default`.

@@ -9,7 +9,7 @@ use crate::server::instance::Instance;
 use holdfast_platform::clock;
 use holdfast_proto::ids::InstanceId;
 use holdfast_proto::instance::DEFAULT_NAME;
-use holdfast_proto::sentinel_client::{INSTALLATION, INSTANCE_HEADER};
+use holdfast_proto::sentinel_client::{INSTALLATION, INSTANCE_HEADER, INSTANCE_ID_MARK};
 use holdfast_proto::{parameters, v1};
 use std::sync::Arc;
 use tonic::{Request, Status};
@@ -35,7 +35,18 @@ impl Scope {
         if self.is_installation() {
             Some(topology)
         } else {
-            topology.view(topology.instance_named(&self.0)?)
+            topology.view(self.instance_in(&topology)?)
+        }
+    }
+
+    /// For the installation that is `default`.
+    fn instance_in(&self, topology: &v1::Topology) -> Option<InstanceId> {
+        match self.0.strip_prefix(INSTANCE_ID_MARK) {
+            Some(id) => {
+                Some(InstanceId(id.parse().ok()?)).filter(|id| topology.uuid_of(*id).is_some())
+            }
+            None if self.is_installation() => Some(InstanceId::DEFAULT),
+            None => topology.instance_named(&self.0),
         }
     }
 }
@@ -43,8 +54,7 @@ impl Scope {
 impl Service {
     /// The instance that a request is about. Its secret has been checked.
     pub(super) fn instance(&self, scope: &Scope) -> Result<Arc<Instance>, Status> {
-        let name = if scope.is_installation() { DEFAULT_NAME } else { &scope.0 };
-        let id = self.sentinel.group.published().topology.instance_named(name);
+        let (name, id) = (&scope.0, scope.instance_in(&self.sentinel.group.published().topology));
         if let Some(instance) = id.and_then(|id| self.instances.get(id)) {
             return Ok(instance);
         }
