@@ -4,22 +4,27 @@
 use crate::control::Workers;
 use crate::core::{CommandStats, Stats};
 use crate::siblings::{self, COMMAND, COMMAND_BYTES_MAX, VERSION};
+use crate::worker::NEWS_WITHIN;
 
 use axum::Router;
 use axum::body::Bytes;
-use axum::extract::{DefaultBodyLimit, Request};
-use axum::http::{HeaderValue, StatusCode, header};
+use axum::extract::{DefaultBodyLimit, Path, Request};
+use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::middleware::{Next, from_fn};
 use axum::response::IntoResponse as _;
 use axum::routing::post;
 use bytes::BytesMut;
 use holdfast_platform::config_file::same_secret;
 use holdfast_platform::http;
-use holdfast_platform::metrics::Page;
+use holdfast_platform::metrics::{MetricType, Page};
 use holdfast_platform::mtls::{Caller, Mtls, Role};
 use holdfast_platform::tls::TlsSettings;
+use holdfast_proto::ids::InstanceId;
 use holdfast_proto::resp::encode;
-use holdfast_proto::{command, internal, v1};
+use holdfast_proto::sentinel_client::INSTANCE_HEADER;
+use holdfast_proto::{command, instance, internal, v1};
+use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -56,8 +61,8 @@ impl Admin {
             let given = given.map(HeaderValue::as_bytes).unwrap_or_default();
             let caller = request.extensions().get().copied().unwrap_or(Caller::Stranger);
             let role = match request.uri().path() {
-                COMMAND | VERSION => Role::Proxy,
-                _ => Role::Sentinel,
+                internal::COMMANDS => Role::Sentinel,
+                _ => Role::Proxy,
             };
             let admitted =
                 caller.check(&[role]).is_ok() && same_secret(given, authorization.as_bytes());
@@ -68,14 +73,21 @@ impl Admin {
                 }
             }
         };
-        let (asked, client, opener) = (workers.clone(), workers.clone(), token);
-        let commands = async move |body: Bytes| run_commands(&client, &opener, &body).await;
-        let command = async move |body: Bytes| siblings::join(&asked.carry_out(&body).await);
+        let (client, known) = (workers.clone(), topology.clone());
+        let commands = async move |headers: HeaderMap, body: Bytes| {
+            run_commands(&client, &internal_user(known, &headers).await?, &token, &body).await
+        };
+        let asked = workers.clone();
+        let command = async move |id: Option<Path<u32>>, body: Bytes| {
+            let instance = id.map_or(InstanceId::DEFAULT, |Path(id)| InstanceId(id));
+            siblings::join(&asked.carry_out(instance, &body).await)
+        };
         let version = async move |body: String| {
             workers.reach(topology, body.parse().unwrap_or(0)).await;
         };
         Router::new()
-            .route(COMMAND, post(command))
+            .route(COMMAND, post(command.clone()))
+            .route(&format!("{COMMAND}/{{instance}}"), post(command))
             .route(VERSION, post(version))
             .route(internal::COMMANDS, post(commands))
             .layer(DefaultBodyLimit::max(COMMAND_BYTES_MAX))
@@ -83,9 +95,24 @@ impl Admin {
     }
 }
 
+/// The login name of the cluster's own user in the instance that a request names.
+async fn internal_user(
+    mut topology: watch::Receiver<Arc<v1::Topology>>,
+    headers: &HeaderMap,
+) -> Result<String, StatusCode> {
+    let name = headers.get(INSTANCE_HEADER).map(HeaderValue::to_str);
+    let name = name.unwrap_or(Ok(instance::DEFAULT_NAME)).map_err(|_| StatusCode::NOT_FOUND)?;
+    let heard = topology.wait_for(|topology| topology.instance_named(name).is_some());
+    match tokio::time::timeout(NEWS_WITHIN, heard).await {
+        Ok(Ok(_)) => Ok(instance::login(name, internal::USER)),
+        _ => Err(StatusCode::NOT_FOUND),
+    }
+}
+
 /// Has commands run by the cluster's own user; their replies, one after the other.
 async fn run_commands(
     workers: &Workers,
+    user: &str,
     token: &str,
     commands: &[u8],
 ) -> Result<Vec<u8>, StatusCode> {
@@ -94,7 +121,7 @@ async fn run_commands(
     workers.connect(theirs);
     let (replies, mut requests) = tokio::io::split(ours);
     let mut first = BytesMut::new();
-    let auth: [&[u8]; 3] = [b"AUTH", internal::USER.as_bytes(), token.as_bytes()];
+    let auth: [&[u8]; 3] = [b"AUTH", user.as_bytes(), token.as_bytes()];
     encode::command(&mut first, auth.into_iter());
     let send = async {
         requests.write_all(&first).await?;
@@ -126,72 +153,104 @@ async fn metrics(workers: Workers, certificate: Option<TlsSettings>, mtls: Mtls)
     page.finish()
 }
 
-fn write_stats(page: &mut Page, stats: &Stats) {
-    page.gauge("redis_connected_clients", "Client connections.").is(stats.clients);
-    page.gauge("redis_max_clients", "Most client connections.").is(stats.clients_max);
-    page.gauge("redis_blocked_clients", "Clients in a blocking command.").is(stats.clients_blocked);
-    page.counter("redis_connections_received_total", "Connections accepted.")
-        .is(stats.connections_received);
-    page.counter("redis_rejected_connections_total", "Connections refused for maxclients.")
-        .is(stats.connections_rejected);
-    page.counter("redis_commands_processed_total", "Commands.").is(stats.commands);
-    page.counter("redis_net_input_bytes_total", "Bytes from clients.").is(stats.net_input_bytes);
-    page.counter("redis_net_output_bytes_total", "Bytes to clients.").is(stats.net_output_bytes);
-    page.counter("redis_acl_access_denied_auth_total", "Failed authentications.")
-        .is(stats.auth_failures);
-    page.counter("holdfast_proxy_protocol_errors_total", "Protocol errors.")
-        .is(stats.protocol_errors);
-    page.gauge("holdfast_proxy_requests_unanswered", "Requests sent to or waiting for shards.")
-        .is(stats.requests_unanswered);
-    page.gauge("holdfast_proxy_requests_held", "Requests waiting for a shard without a primary.")
-        .is(stats.requests_held);
-    page.counter("holdfast_proxy_requests_resent_total", "Requests sent again after a failover.")
-        .is(stats.requests_resent);
-    page.counter("holdfast_proxy_cross_shard_transactions_total", "Transactions over shards.")
-        .is(stats.cross_shard_transactions);
-    page.counter("holdfast_proxy_snapshot_retries_total", "Multi-shard reads that were retried.")
-        .is(stats.snapshot_retries);
-    page.counter(
+/// By the instance's name; `None` is `default`.
+type AllStats = BTreeMap<Option<String>, Stats>;
+type Label<'a> = (&'a str, &'a dyn Display);
+
+/// Samples of `default` have no label `cache`.
+fn labels<'a>(instance: &'a Option<String>, other: Option<Label<'a>>) -> Vec<Label<'a>> {
+    instance.iter().map(|name| ("cache", name as &dyn Display)).chain(other).collect()
+}
+
+fn write_stats(page: &mut Page, all: &AllStats) {
+    let mut write = |name: &str, help, value: fn(&Stats) -> u64| {
+        let kind = if name.ends_with("_total") { MetricType::COUNTER } else { MetricType::GAUGE };
+        let mut metric = page.metric(name, kind, help);
+        for (instance, stats) in all {
+            metric.of(&labels(instance, None), value(stats));
+        }
+    };
+    write("redis_connected_clients", "Client connections.", |it| it.clients as u64);
+    write("redis_max_clients", "Most client connections.", |it| it.clients_max as u64);
+    write("redis_blocked_clients", "Clients in a blocking command.", |it| {
+        it.clients_blocked as u64
+    });
+    write("redis_connections_received_total", "Connections accepted.", |it| {
+        it.connections_received
+    });
+    write("redis_rejected_connections_total", "Connections refused for maxclients.", |it| {
+        it.connections_rejected
+    });
+    write("redis_commands_processed_total", "Commands.", |it| it.commands);
+    write("redis_net_input_bytes_total", "Bytes from clients.", |it| it.net_input_bytes);
+    write("redis_net_output_bytes_total", "Bytes to clients.", |it| it.net_output_bytes);
+    write("redis_acl_access_denied_auth_total", "Failed authentications.", |it| it.auth_failures);
+    write("holdfast_proxy_protocol_errors_total", "Protocol errors.", |it| it.protocol_errors);
+    write("holdfast_proxy_requests_unanswered", "Requests sent to or waiting for shards.", |it| {
+        it.requests_unanswered as u64
+    });
+    write(
+        "holdfast_proxy_requests_held",
+        "Requests waiting for a shard without a primary.",
+        |it| it.requests_held as u64,
+    );
+    write("holdfast_proxy_requests_resent_total", "Requests sent again after a failover.", |it| {
+        it.requests_resent
+    });
+    write("holdfast_proxy_cross_shard_transactions_total", "Transactions over shards.", |it| {
+        it.cross_shard_transactions
+    });
+    write("holdfast_proxy_snapshot_retries_total", "Multi-shard reads that were retried.", |it| {
+        it.snapshot_retries
+    });
+    write(
         "holdfast_proxy_requests_failed_total",
         "Requests that got an error because no primary came in time.",
-    )
-    .is(stats.requests_failed);
-    write_commands(page, stats);
-    // Scripts make up their errors, and a scrape fails on a series that comes twice.
-    let mut by_label = std::collections::BTreeMap::<String, u64>::new();
-    for (error, count) in &stats.errors {
-        let label = error.chars().filter(|c| c.is_ascii_alphanumeric()).collect();
-        *by_label.entry(label).or_default() += count;
-    }
-    let mut errors = page.counter("redis_errors_total", "Error replies.");
-    for (error, count) in by_label {
-        errors.of(&[("err", &error)], count);
-    }
-    write_latencies(page, stats);
+        |it| it.requests_failed,
+    );
+    write_commands(page, all);
+    write_errors(page, all);
+    write_latencies(page, all);
 }
 
-fn write_latencies(page: &mut Page, stats: &Stats) {
+fn write_errors(page: &mut Page, all: &AllStats) {
+    let mut metric = page.counter("redis_errors_total", "Error replies.");
+    for (instance, stats) in all {
+        // Scripts make up their errors, and a scrape fails on a series that comes twice.
+        let mut by_label = BTreeMap::<String, u64>::new();
+        for (error, count) in &stats.errors {
+            let label = error.chars().filter(|c| c.is_ascii_alphanumeric()).collect();
+            *by_label.entry(label).or_default() += count;
+        }
+        for (error, count) in by_label {
+            metric.of(&labels(instance, Some(("err", &error))), count);
+        }
+    }
+}
+
+fn write_latencies(page: &mut Page, all: &AllStats) {
     let help = "From a command's arrival to its reply.";
     let mut metric = page.histogram("holdfast_proxy_request_duration_seconds", help);
-    let known = command::all().zip(&stats.latencies).zip(&stats.by_command);
-    for ((spec, latency), numbers) in known {
-        let Some(latency) = latency else { continue };
-        let below = LATENCY_BUCKETS_US.map(|us| (us as f64 / 1e6, latency.count_between(0, us)));
-        metric.distribution(
-            &[("cmd", &spec.name)],
-            &below,
-            latency.len(),
-            numbers.usec as f64 / 1e6,
-        );
+    for (instance, stats) in all {
+        let known = command::all().zip(&stats.latencies).zip(&stats.by_command);
+        for ((spec, latency), numbers) in known {
+            let Some(latency) = latency else { continue };
+            let below =
+                LATENCY_BUCKETS_US.map(|us| (us as f64 / 1e6, latency.count_between(0, us)));
+            let labels = labels(instance, Some(("cmd", &spec.name)));
+            metric.distribution(&labels, &below, latency.len(), numbers.usec as f64 / 1e6);
+        }
     }
 }
 
-fn write_commands(page: &mut Page, stats: &Stats) {
+fn write_commands(page: &mut Page, all: &AllStats) {
     let mut per_command = |name, help, value: fn(&CommandStats) -> f64| {
         let mut metric = page.counter(name, help);
-        for (spec, numbers) in command::all().zip(&stats.by_command) {
-            if numbers.calls + numbers.rejected > 0 {
-                metric.of(&[("cmd", &spec.name)], value(numbers));
+        for (instance, stats) in all {
+            for (spec, numbers) in command::all().zip(&stats.by_command) {
+                if numbers.calls + numbers.rejected > 0 {
+                    metric.of(&labels(instance, Some(("cmd", &spec.name))), value(numbers));
+                }
             }
         }
     };
@@ -213,6 +272,7 @@ const LATENCY_BUCKETS_US: [u64; 16] = [
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::shell::ToShell;
     use crate::worker::ToWorker;
     use tokio::sync::mpsc;
 
@@ -221,7 +281,7 @@ mod tests {
         let (worker, mut inbox) = mpsc::unbounded_channel();
         tokio::spawn(async move {
             while let Some(message) = inbox.recv().await {
-                if let ToWorker::Ask { request, reply } = message {
+                if let ToWorker::Shell(_, ToShell::Ask { request, reply }) = message {
                     let _ = reply.send(request);
                 }
             }

@@ -2,13 +2,16 @@
 
 use crate::client_socket::{ClientSocket, is_reset};
 use crate::clock;
-use crate::core::{ClientKey, TOO_MANY_CLIENTS};
+use crate::core::{ClientKey, Denial, Referral};
 use crate::proxy_protocol;
-use crate::worker::Shell;
+use crate::shell::Shell;
+use crate::visit::{Origin, Visit, host_label};
+use crate::worker::{Thread, Worker};
 use bytes::{Buf, BytesMut};
 use holdfast_platform::door::Strangers;
 use holdfast_platform::tcp::limit_unsent;
 use holdfast_platform::tls::TlsSettings;
+use holdfast_proto::ids::InstanceId;
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::io;
@@ -38,6 +41,8 @@ const HANDSHAKES_MAX: usize = 128;
 const LINGER: Duration = Duration::from_secs(1);
 /// How often it is looked whether a blocked client, which is not read from, has left.
 const HANG_UP_PERIOD: Duration = Duration::from_secs(1);
+/// How long a client's first bytes are waited for, which may name its instance. A silent one is taken for one of `default`.
+const FIRST_BYTES_WITHIN: Duration = Duration::from_secs(1);
 /// Linux refuses more.
 const KEEPALIVE_MAX: Duration = Duration::from_secs(32_767);
 /// First byte of a TLS connection: a record of type "handshake".
@@ -46,9 +51,9 @@ const TLS_HANDSHAKE_RECORD: u8 = 0x16;
 const READS_PER_TURN: usize = 8;
 
 /// Accepts clients for as long as the worker lives.
-pub(crate) async fn accept(shell: Rc<Shell>, listener: TcpListener, tls: Option<TlsSettings>) {
+pub(crate) async fn accept(worker: Rc<Worker>, listener: TcpListener, tls: Option<TlsSettings>) {
     loop {
-        while shell.handshakes.waiting.get() >= HANDSHAKES_MAX {
+        while worker.handshakes.waiting.get() >= HANDSHAKES_MAX {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         let (stream, addr) = match listener.accept().await {
@@ -60,20 +65,20 @@ pub(crate) async fn accept(shell: Rc<Shell>, listener: TcpListener, tls: Option<
                 continue;
             }
         };
-        prepare(&stream, shell.core.borrow().keepalive());
+        prepare(&stream, worker.default.core.borrow().keepalive());
         let acceptor = tls.as_ref().map(|tls| TlsAcceptor::from(tls.current()));
-        tokio::task::spawn_local(greet(shell.clone(), stream, addr, acceptor));
+        tokio::task::spawn_local(greet(worker.clone(), stream, addr, acceptor));
     }
 }
 
 async fn greet(
-    shell: Rc<Shell>,
+    worker: Rc<Worker>,
     mut stream: TcpStream,
     mut addr: SocketAddr,
     acceptor: Option<TlsAcceptor>,
 ) {
-    if shell.proxy_protocol {
-        let stranger = shell.handshakes.silent.enter();
+    if worker.proxy_protocol {
+        let stranger = worker.handshakes.silent.enter();
         let header = stranger.during(proxy_protocol::read(&mut stream));
         match tokio::time::timeout(HANDSHAKE_TIMEOUT, header).await {
             Ok(Some(Ok(client))) => addr = client.unwrap_or(addr),
@@ -88,17 +93,13 @@ async fn greet(
             _ => return,
         }
     }
-    if !shell.core.borrow().admits(addr.ip()) {
+    // Other instances have allow-lists of their own.
+    if !worker.installation().has_instances() && !worker.default.core.borrow().admits(addr.ip()) {
         return tracing::debug!(peer = %addr, "not in the allow-list: connection closed");
     }
-    let forces_tls = shell.core.borrow().forces_tls();
     match acceptor {
-        None if forces_tls => {
-            let _ = stream.write_all(b"-ERR TLS is required: connect with rediss://\r\n").await;
-            let _ = tokio::time::timeout(LINGER, Box::pin(close(&mut stream))).await;
-        }
-        None => serve(shell, ClientSocket::plain(stream), addr).await,
-        Some(acceptor) => handshake(shell, stream, addr, acceptor).await,
+        None => serve(worker, ClientSocket::plain(stream), addr, None).await,
+        Some(acceptor) => handshake(worker, stream, addr, acceptor).await,
     }
 }
 
@@ -106,17 +107,23 @@ fn prepare(stream: &TcpStream, keepalive: Option<Duration>) {
     // Failures here mean that the client is gone already; reading will tell.
     let _ = stream.set_nodelay(true);
     limit_unsent(stream, true);
+    keep_alive(stream, keepalive);
+}
+
+fn keep_alive(stream: &TcpStream, keepalive: Option<Duration>) {
     if let Some(idle) = keepalive.map(|idle| idle.min(KEEPALIVE_MAX)) {
         // The interval of Redis (`anetKeepAlive`): three probes in the time of one wait.
         let interval = (idle / 3).max(Duration::from_secs(1));
         let keepalive = socket2::TcpKeepalive::new().with_time(idle).with_interval(interval);
         let _ = socket2::SockRef::from(stream).set_tcp_keepalive(&keepalive);
+    } else {
+        let _ = socket2::SockRef::from(stream).set_keepalive(false);
     }
 }
 
-async fn handshake(shell: Rc<Shell>, stream: TcpStream, addr: SocketAddr, acceptor: TlsAcceptor) {
+async fn handshake(worker: Rc<Worker>, stream: TcpStream, addr: SocketAddr, acceptor: TlsAcceptor) {
     // On the heap, or its kilobytes would stay in the task for as long as the client does.
-    let secured = Box::pin(secure(&shell.handshakes, stream, &acceptor));
+    let secured = Box::pin(secure(&worker.handshakes, stream, &acceptor));
     match tokio::time::timeout(HANDSHAKE_TIMEOUT, secured).await {
         Err(_) => tracing::debug!(client.addr = %addr, "TLS handshake timed out"),
         Ok(Err(error)) if error.kind() == io::ErrorKind::InvalidInput => {
@@ -130,7 +137,11 @@ async fn handshake(shell: Rc<Shell>, stream: TcpStream, addr: SocketAddr, accept
             }
         }
         Ok(Err(error)) => tracing::debug!(client.addr = %addr, %error, "TLS handshake failed"),
-        Ok(Ok(stream)) => serve(shell, stream, addr).await,
+        Ok(Ok(stream)) => {
+            let host = &worker.thread.config.announce_host;
+            let label = stream.get_ref().1.server_name().and_then(|name| host_label(name, host));
+            serve(worker, stream, addr, label).await;
+        }
     }
 }
 
@@ -143,6 +154,8 @@ fn worth_a_line(count: &AtomicU64) -> Option<u64> {
 pub(crate) struct Handshakes {
     /// Clients that keep silent, before or in the middle of it.
     silent: Strangers,
+    /// Clients whose first bytes are waited for. One that has to make room is not closed, only not waited for.
+    undecided: Strangers,
     /// The costly step, the server's signature, is done for one after the other, with everybody else's
     /// work in between: a storm of connections does not take the processor from established ones.
     turn: Semaphore,
@@ -152,8 +165,8 @@ pub(crate) struct Handshakes {
 
 impl Handshakes {
     pub(crate) fn new(silent_max: usize) -> Self {
-        let silent = Strangers::new(silent_max);
-        Self { silent, turn: Semaphore::new(1), waiting: Cell::new(0) }
+        let (silent, undecided) = (Strangers::new(silent_max), Strangers::new(silent_max));
+        Self { silent, undecided, turn: Semaphore::new(1), waiting: Cell::new(0) }
     }
 }
 
@@ -263,7 +276,7 @@ fn poll_hang_up(
 
 /// What a client's task, which reads, shares with the one that writes replies for all.
 pub(crate) struct Connection<S: ?Sized = dyn AsyncWrite + Unpin> {
-    key: ClientKey,
+    key: Cell<ClientKey>,
     task: Waker,
     /// The task will be woken by the client's next bytes.
     is_reading: Cell<bool>,
@@ -275,13 +288,17 @@ pub(crate) struct Connection<S: ?Sized = dyn AsyncWrite + Unpin> {
 }
 
 impl Connection {
+    pub(crate) fn wake(&self) {
+        self.task.wake_by_ref();
+    }
+
     /// Writes what there is for the client. Its task is woken only if something is left to do.
     pub(crate) fn write(&self, shell: &Rc<Shell>) {
         if self.failure.borrow().is_some() {
             return;
         }
         let cx = &mut Context::from_waker(&self.task);
-        match poll_write(shell, self.key, &mut *self.stream.borrow_mut(), cx) {
+        match poll_write(shell, self.key.get(), &mut *self.stream.borrow_mut(), cx) {
             Poll::Ready(Ok(false)) if self.is_reading.get() => return,
             Poll::Ready(Err(error)) => *self.failure.borrow_mut() = Some(error),
             _ => {}
@@ -290,39 +307,120 @@ impl Connection {
     }
 }
 
-pub(crate) async fn serve<S>(shell: Rc<Shell>, mut stream: S, addr: SocketAddr)
-where
+/// `label`: see [`Origin`].
+pub(crate) async fn serve<S>(
+    worker: Rc<Worker>,
+    mut stream: S,
+    addr: SocketAddr,
+    label: Option<Box<str>>,
+) where
     S: AsyncRead + AsyncWrite + OverTcp + Unpin + 'static,
 {
-    let local = stream.tcp().and_then(|socket| socket.local_addr().ok()).unwrap_or(addr);
-    let key = shell.core.borrow_mut().client_connected(addr, local, clock::now());
-    let Some(key) = key else {
-        let _ = stream.write_all(TOO_MANY_CLIENTS).await;
-        let _ = stream.shutdown().await;
-        return;
-    };
-    let _counted = Waits::new(&shell.connections);
+    let local_addr = stream.tcp().and_then(|socket| socket.local_addr().ok()).unwrap_or(addr);
+    let origin = Origin { addr, local_addr, label };
+    let _counted = Waits::new(&worker.connections);
+    // On the heap, like all that only the beginning of a connection needs.
+    let Some(mut visit) = Box::pin(begin(&worker, &mut stream, origin)).await else { return };
     let task = poll_fn(|cx| Poll::Ready(cx.waker().clone())).await;
     let connection = Rc::new(Connection {
-        key,
+        key: Cell::new(visit.key),
         task,
         is_reading: Cell::new(false),
         is_limited: Cell::new(true),
         failure: RefCell::default(),
         stream: RefCell::new(stream),
     });
-    shell.set_connection(key.index, Some(connection.clone()));
+    attach(&visit, &connection);
     let mut timer = None;
-    let end = poll_fn(|cx| poll_client(&shell, &connection, &mut timer, cx)).await;
-    shell.set_connection(key.index, None);
+    let end = loop {
+        match poll_fn(|cx| poll_client(&visit.shell, &connection, &mut timer, cx)).await {
+            Ok(Some(referral)) => Box::pin(refer(&mut visit, &connection, referral)).await,
+            end => break end,
+        }
+    };
+    visit.shell.set_connection(visit.key.index, None);
     let mut stream = Rc::into_inner(connection).expect("nobody else keeps it").stream.into_inner();
-    shell.core.borrow_mut().client_gone(key, clock::now());
-    shell.settle(None);
+    visit.shell.core.borrow_mut().client_gone(visit.key, clock::now());
+    visit.shell.settle(None);
     if let Err(error) = end {
         tracing::debug!(client.addr = %addr, %error, "client connection ended");
         return;
     }
     let _ = tokio::time::timeout(LINGER, Box::pin(close(&mut stream))).await;
+}
+
+/// Gives a new connection to a core, or tells the client why not.
+async fn begin<S: AsyncRead + AsyncWrite + Unpin>(
+    worker: &Rc<Worker>,
+    stream: &mut S,
+    origin: Origin,
+) -> Option<Visit> {
+    let mut first = BytesMut::new();
+    if origin.is_undecided(worker) {
+        let place = worker.handshakes.undecided.enter();
+        let read = place.during(poll_fn(|cx| poll_read(&worker.thread, stream, cx)));
+        if let Ok(Some(read)) = tokio::time::timeout(FIRST_BYTES_WITHIN, read).await {
+            first = read.ok()?.unwrap_or_default();
+        }
+    }
+    let denial = match Visit::begin(worker.clone(), origin, &first).await {
+        Ok(visit) => {
+            if !first.is_empty() {
+                visit.shell.core.borrow_mut().client_data(visit.key, first, clock::now());
+            }
+            return Some(visit);
+        }
+        Err(Denial::NotInAllowList) => return None,
+        Err(denial) => denial,
+    };
+    let _ = stream.write_all(format!("-{}\r\n", denial.text(false)).as_bytes()).await;
+    if denial == Denial::TooManyClients {
+        // File descriptors may be scarce.
+        let _ = stream.shutdown().await;
+    } else {
+        let _ = tokio::time::timeout(LINGER, close(stream)).await;
+    }
+    None
+}
+
+/// Makes the connection known to the shell that has the client now.
+fn attach<S: AsyncWrite + OverTcp + Unpin + 'static>(
+    visit: &Visit,
+    connection: &Rc<Connection<S>>,
+) {
+    let Visit { shell, key, .. } = visit;
+    connection.key.set(*key);
+    shell.set_connection(key.index, Some(connection.clone()));
+    if shell.instance != InstanceId::DEFAULT
+        && let Some(tcp) = connection.stream.borrow().tcp()
+    {
+        keep_alive(tcp, shell.core.borrow().keepalive());
+    }
+    shell.settle(Some(key.index));
+}
+
+/// Decides on a request that may choose an instance, unless the client is closed before.
+async fn refer<S: AsyncWrite + OverTcp + Unpin + 'static>(
+    visit: &mut Visit,
+    connection: &Rc<Connection<S>>,
+    referral: Referral,
+) {
+    let (shell, key) = (visit.shell.clone(), visit.key);
+    // The writer of the shell wakes this task then.
+    let is_closed = || shell.core.borrow().referral(key).is_none();
+    let closed = poll_fn(|_| if is_closed() { Poll::Ready(()) } else { Poll::Pending });
+    let verdict = tokio::select! {
+        biased;
+        () = closed => return,
+        verdict = visit.judge(&referral) => verdict,
+    };
+    visit.carry_out(&referral, verdict);
+    if Rc::ptr_eq(&shell, &visit.shell) {
+        shell.settle(Some(key.index));
+    } else {
+        shell.set_connection(key.index, None);
+        attach(visit, connection);
+    }
 }
 
 /// A socket that is closed with input unread is reset, which destroys replies that are still on their way.
@@ -333,14 +431,14 @@ async fn close(stream: &mut (impl AsyncRead + AsyncWrite + Unpin)) -> io::Result
     Ok(())
 }
 
-/// Ready when the connection is to be closed (`Ok`) or broke.
+/// Ready when a request is referred, or the connection is to be closed (`Ok(None)`) or broke.
 fn poll_client<S: AsyncRead + AsyncWrite + OverTcp + Unpin>(
     shell: &Rc<Shell>,
     connection: &Connection<S>,
     timer: &mut Option<Pin<Box<Sleep>>>,
     cx: &mut Context<'_>,
-) -> Poll<io::Result<()>> {
-    let (key, stream) = (connection.key, &mut *connection.stream.borrow_mut());
+) -> Poll<io::Result<Option<Referral>>> {
+    let (key, stream) = (connection.key.get(), &mut *connection.stream.borrow_mut());
     connection.is_reading.set(false);
     if let Some(error) = connection.failure.take() {
         return Poll::Ready(Err(error));
@@ -349,7 +447,7 @@ fn poll_client<S: AsyncRead + AsyncWrite + OverTcp + Unpin>(
         // Not being able to write must not keep from reading: a client may send a long pipeline
         // before it reads the first reply.
         match poll_write(shell, key, stream, cx)? {
-            Poll::Ready(true) => return Poll::Ready(Ok(())),
+            Poll::Ready(true) => return Poll::Ready(Ok(None)),
             Poll::Pending if connection.is_limited.get() && shell.core.borrow().is_known(key) => {
                 connection.is_limited.set(false);
                 // The kernel tells of the room that this makes.
@@ -358,10 +456,13 @@ fn poll_client<S: AsyncRead + AsyncWrite + OverTcp + Unpin>(
             _ => {}
         }
         if !shell.core.borrow().wants_input(key) {
+            if let Some(referral) = shell.core.borrow().referral(key) {
+                return Poll::Ready(Ok(Some(referral)));
+            }
             let counts = || shell.core.borrow().ends_with_hang_up(key);
-            return poll_hang_up(stream.tcp(), timer, counts, cx).map(Ok);
+            return poll_hang_up(stream.tcp(), timer, counts, cx).map(|()| Ok(None));
         }
-        let read = poll_read(shell, stream, cx);
+        let read = poll_read(&shell.thread, stream, cx);
         connection.is_reading.set(read.is_pending());
         let has_read = match read? {
             Poll::Ready(None) => {
@@ -427,11 +528,11 @@ fn poll_write<S: AsyncWrite + Unpin + ?Sized>(
 
 /// Bytes of the client, cut off the worker's common buffer; `None` at the end of the stream.
 fn poll_read<S: AsyncRead + Unpin>(
-    shell: &Rc<Shell>,
+    thread: &Thread,
     stream: &mut S,
     cx: &mut Context<'_>,
 ) -> Poll<io::Result<Option<BytesMut>>> {
-    let mut pool = shell.pool.borrow_mut();
+    let mut pool = thread.pool.borrow_mut();
     if pool.capacity() < POOL_ROOM_BYTES_MIN {
         *pool = BytesMut::with_capacity(POOL_BYTES);
     }

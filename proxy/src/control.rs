@@ -4,12 +4,16 @@
 
 use crate::core::registration::{self, Registration};
 use crate::core::{Change, ChangeError, Stats};
+use crate::installation::Installation;
 use crate::own_address::OwnAddress;
+use crate::shell::ToShell;
 use crate::siblings;
 use crate::worker::{FromWorker, ToWorker};
 
+use holdfast_proto::ids::InstanceId;
 use holdfast_proto::sentinel_client::{ClientError, SentinelClient};
 use holdfast_proto::v1;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::DuplexStream;
@@ -41,16 +45,28 @@ impl Workers {
         }
     }
 
+    fn follow(&self, topology: Arc<v1::Topology>) {
+        let installation = Installation::new(topology);
+        self.tell_all(|| ToWorker::Topology(installation.clone()));
+    }
+
     pub(crate) fn drain(&self) {
         self.tell_all(|| ToWorker::Drain);
     }
 
     /// Has every worker carry out a command of another proxy's client.
-    pub(crate) async fn carry_out(&self, request: &bytes::Bytes) -> Vec<bytes::Bytes> {
+    pub(crate) async fn carry_out(
+        &self,
+        instance: InstanceId,
+        request: &bytes::Bytes,
+    ) -> Vec<bytes::Bytes> {
         // All are told at once: who has asked may give up, which ends this future.
         let ask = |worker| {
             let (reply, answer) = oneshot::channel();
-            self.tell(worker, ToWorker::Ask { request: request.clone(), reply });
+            self.tell(
+                worker,
+                ToWorker::Shell(instance, ToShell::Ask { request: request.clone(), reply }),
+            );
             answer
         };
         let asked: Vec<_> = (0..self.0.len()).map(ask).collect();
@@ -73,13 +89,14 @@ impl Workers {
             _ => return,
         };
         // The control loop tells them too, perhaps later.
-        self.tell_all(|| ToWorker::Topology(found.clone()));
+        self.follow(found);
         // A worker answers in the order in which it is told.
-        self.carry_out(&bytes::Bytes::from_static(b"*1\r\n$4\r\nPING\r\n")).await;
+        self.carry_out(InstanceId::DEFAULT, &bytes::Bytes::from_static(b"*1\r\n$4\r\nPING\r\n"))
+            .await;
     }
 
     /// Has each worker say what it has counted.
-    fn ask_for_traffic(&self) -> Vec<oneshot::Receiver<v1::Traffic>> {
+    fn ask_for_traffic(&self) -> Vec<oneshot::Receiver<Vec<(InstanceId, v1::Traffic)>>> {
         let ask = |worker| {
             let (reply, answer) = oneshot::channel();
             self.tell(worker, ToWorker::Traffic(reply));
@@ -93,18 +110,20 @@ impl Workers {
         self.tell(0, ToWorker::Client(client));
     }
 
-    /// The numbers of all workers together.
-    pub(crate) async fn stats(&self) -> Stats {
-        let mut sum = Stats::default();
+    /// The numbers of all workers together, by the instance's name; `None` is `default`.
+    pub(crate) async fn stats(&self) -> BTreeMap<Option<String>, Stats> {
+        let mut sums = BTreeMap::from([(None, Stats::default())]);
         for worker in self.0.iter() {
             let (sender, receiver) = oneshot::channel();
             if worker.send(ToWorker::Stats(sender)).is_ok()
                 && let Ok(stats) = receiver.await
             {
-                sum.merge(&stats);
+                for (name, stats) in stats {
+                    sums.entry(name).or_default().merge(&stats);
+                }
             }
         }
-        sum
+        sums
     }
 }
 
@@ -153,6 +172,8 @@ impl ControlLoop {
         let mut heartbeat = tokio::time::interval(HEARTBEAT_INTERVAL);
         heartbeat.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let (mut failovers, mut counts) = (Vec::new(), Vec::new());
+        // The instances that were there at the start need ids too.
+        self.topology.mark_changed();
         loop {
             tokio::select! {
                 changed = self.topology.changed() => {
@@ -161,7 +182,9 @@ impl ControlLoop {
                     }
                     let topology = self.topology.borrow_and_update().clone();
                     if topology.version > 0 {
-                        self.workers.tell_all(|| ToWorker::Topology(topology.clone()));
+                        let instances = topology.instance_ids().collect();
+                        self.workers.follow(topology);
+                        self.register(registration::Input::Instances(instances));
                     }
                 }
                 Some(message) = self.inbox.recv() => self.handle(message, &mut failovers),
@@ -190,18 +213,19 @@ impl ControlLoop {
                     failed: outage.failed,
                 });
             }
-            FromWorker::AskProxies { request, reply } => {
+            FromWorker::AskProxies { instance, request, reply } => {
                 let topology = self.topology.borrow().clone();
                 let (own, proof) =
                     (self.admin_addr.borrow().present.to_string(), self.proof.clone());
                 tokio::spawn(async move {
-                    let answers =
-                        siblings::ask(siblings::COMMAND, &topology, &own, &proof, request).await;
+                    let path = siblings::command_path(instance);
+                    let answers = siblings::ask(&path, &topology, &own, &proof, request).await;
                     let _ = reply.send(answers);
                 });
             }
-            FromWorker::Propose { worker, ask, change } => {
-                let (sentinels, workers) = (self.sentinels.clone(), self.workers.clone());
+            FromWorker::Propose { instance, worker, ask, change } => {
+                let sentinels = self.sentinels.for_instance_id(instance);
+                let workers = self.workers.clone();
                 let (own, proof) =
                     (self.admin_addr.borrow().present.to_string(), self.proof.clone());
                 let topology = self.topology.clone();
@@ -213,11 +237,12 @@ impl ControlLoop {
                         let others = siblings::ask(siblings::VERSION, &known, &own, &proof, text);
                         tokio::join!(workers.reach(topology, version), others);
                     }
-                    workers.tell(worker, ToWorker::Proposed { ask, result });
+                    workers
+                        .tell(worker, ToWorker::Shell(instance, ToShell::Proposed { ask, result }));
                 });
             }
-            FromWorker::RenewSession { worker, expired: id } => {
-                self.register(registration::Input::Expired { worker, id });
+            FromWorker::RenewSession { instance, worker, expired: id } => {
+                self.register(registration::Input::Expired { instance, worker, id });
             }
         }
     }
@@ -228,8 +253,8 @@ impl ControlLoop {
         self.registration.step(input, &mut effects);
         for effect in effects {
             match effect {
-                registration::Effect::Begin { worker, id } => {
-                    self.workers.tell(worker, ToWorker::NewSession(id));
+                registration::Effect::Begin { instance, worker, id } => {
+                    self.workers.tell(worker, ToWorker::NewSession(instance, id));
                 }
                 registration::Effect::Register(request) => {
                     let (sentinels, told) = (self.sentinels.clone(), self.answers.0.clone());
@@ -256,7 +281,7 @@ impl ControlLoop {
                         let v1::RegisterProxyReply { proxy_id, workers, .. } =
                             register(&sentinels, request).await;
 
-                        tracing::info!(proxy_id, ?workers, "registered again");
+                        tracing::info!(proxy_id, new_ids = workers.len(), "registered again");
                         let _ = told.send(registration::Input::Registered { proxy_id, workers });
                     });
                 }
@@ -269,14 +294,16 @@ impl ControlLoop {
     fn beat(
         &self,
         failovers: Vec<v1::ProxyFailoverReport>,
-        counts: Vec<oneshot::Receiver<v1::Traffic>>,
+        counts: Vec<oneshot::Receiver<Vec<(InstanceId, v1::Traffic)>>>,
     ) {
         let (sentinels, told) = (self.sentinels.clone(), self.answers.0.clone());
         let proxy_id = self.registration.proxy_id();
         let required = self.proof.mtls.is_required();
         let tls = self.proof.mtls.expiry_s().map(|expiry_s| v1::InternalTls { expiry_s, required });
-        let mut traffic = v1::Traffic::default();
-        for part in counts.into_iter().filter_map(|mut count| count.try_recv().ok()) {
+        let mut by_instance = BTreeMap::<InstanceId, v1::Traffic>::new();
+        let parts = counts.into_iter().filter_map(|mut count| count.try_recv().ok()).flatten();
+        for (instance, part) in parts.filter(|(_, part)| *part != v1::Traffic::default()) {
+            let traffic = by_instance.entry(instance).or_default();
             traffic.commands += part.commands;
             traffic.crossed += part.crossed;
             traffic.meetings.extend(part.meetings);
@@ -289,7 +316,8 @@ impl ControlLoop {
             failovers,
             tls,
             clients_expiry_s: self.tls.as_ref().map(|tls| tls.expiry().as_secs()),
-            traffic: Some(traffic),
+            traffic: Some(by_instance.remove(&InstanceId::DEFAULT).unwrap_or_default()),
+            instance_traffic: by_instance.into_iter().map(|(id, it)| (id.0, it)).collect(),
             admin_addr: self.admin_addr.borrow().present.to_string(),
             founding: self.topology.borrow().founding().0,
             ..Default::default()

@@ -4,14 +4,16 @@
 //! A proxy keeps no data and no state that outlives it. Its worker threads share nothing: each has
 //! its own listeners on the same port, its own copy of the slot map and its own links to the nodes.
 //!
-//! In reading order: [`core`] is what a worker decides, without I/O; `worker`, `client_io` and
-//! `link_io` are the thread around it; `control` talks to the sentinels, `siblings` to other proxies and `admin` to Prometheus;
-//! `serve` is the life of the process.
+//! A worker has a core, links and a worker id for each instance that its clients use; no core knows of another.
+//!
+//! In reading order: [`core`] is what a worker decides for one instance, without I/O; `shell`, `client_io` and `link_io` are
+//! the tasks around it; `worker` is the thread, and `visit` finds each connection's instance; `control` talks to the
+//! sentinels, `siblings` to other proxies and `admin` to Prometheus; `serve` is the life of the process.
 //!
 //! ```text
 //!  clients ══► listener (SO_REUSEPORT) ─► client task ─┐            ┌─ link task ══► node A
 //!                                                      ├─ core ─────┤
-//!  clients ══► listener (SO_REUSEPORT) ─► client task ─┘  (1/worker)└─ link task ══► node B
+//!  clients ══► listener (SO_REUSEPORT) ─► client task ─┘            └─ link task ══► node B
 //!                     control thread: sentinels, certificates, metrics
 //! ```
 
@@ -24,12 +26,15 @@ mod clock;
 mod config;
 mod control;
 pub mod core;
+mod installation;
 mod link_io;
 mod own_address;
 mod proxy_protocol;
 mod serve;
+mod shell;
 mod siblings;
 mod under_way;
+mod visit;
 mod worker;
 
 pub use config::Config;

@@ -3,7 +3,7 @@
 use crate::clock;
 use crate::core::LinkInput;
 use crate::core::index::LinkIndex;
-use crate::worker::Shell;
+use crate::shell::Shell;
 use bytes::{Buf, BytesMut};
 use holdfast_platform::mtls::{Mtls, Role, Stream};
 use holdfast_platform::tcp::Patience;
@@ -30,7 +30,7 @@ const TURN_MAX: Duration = Duration::from_millis(20);
 /// Between two looks whether the other workers have caught up.
 const PAUSE: Duration = Duration::from_millis(1);
 
-/// Keeps one link connected for as long as the worker lives.
+/// Keeps one link connected for as long as its shell is awake.
 pub(crate) async fn run(shell: Rc<Shell>, link: LinkIndex) {
     let mut retry = RETRY_FIRST;
     loop {
@@ -40,7 +40,7 @@ pub(crate) async fn run(shell: Rc<Shell>, link: LinkIndex) {
             continue;
         };
         shell.take_link_close(link);
-        match connect(&shell.mtls, &addr).await {
+        match connect(&shell.thread.mtls, &addr).await {
             Ok(stream) => {
                 tracing::debug!(%addr, "link connected");
                 let began = tokio::time::Instant::now();
@@ -137,7 +137,9 @@ fn poll_read(
     let mut began = None;
     for _ in 0..READS_PER_TURN {
         if *input == LinkInput::Done {
-            holdfast_platform::tcp::make_room(buffer, READ_BYTES, || shell.links_of_process());
+            holdfast_platform::tcp::make_room(buffer, READ_BYTES, || {
+                shell.thread.links_of_process()
+            });
             let read = pin!(stream.read_buf(buffer));
             match ready!(std::future::Future::poll(read, cx)) {
                 Ok(0) => return Poll::Ready(io::ErrorKind::UnexpectedEof.into()),

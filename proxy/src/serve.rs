@@ -3,8 +3,9 @@
 use crate::admin::Admin;
 use crate::config::Config;
 use crate::control::{self, ControlLoop, Workers};
+use crate::core::CoreConfig;
 use crate::core::registration::Registration;
-use crate::core::{CoreConfig, SharedLimits};
+use crate::installation::Installation;
 use crate::own_address::{self, OwnAddress};
 use crate::siblings::Proof;
 use crate::worker::{self, ToWorker, WorkerStart};
@@ -90,7 +91,8 @@ async fn serve(config: Config) -> anyhow::Result<()> {
     let cluster_id = config.cluster_id.0;
     let sentinels =
         SentinelClient::new(cluster_id.to_vec(), secret.to_vec(), config.sentinels.clone())
-            .with_connector(grpc::connector(&mtls, Role::Sentinel));
+            .with_connector(grpc::connector(&mtls, Role::Sentinel))
+            .for_installation();
     let workers = worker_count as u32;
     let (client, admin) = (client_addr.clone(), admin_addr.to_string());
     let request = v1::RegisterProxyRequest {
@@ -111,9 +113,10 @@ async fn serve(config: Config) -> anyhow::Result<()> {
         return Err(holdfast_platform::bridge::take_over("the cluster").into());
     }
 
+    let installation = Installation::new(Arc::new(topology.clone()));
+    let view = installation.default_view();
     // A new cluster has none yet.
-    let shards =
-        topology.shards.len().max(topology.spec.as_ref().map_or(0, |spec| spec.shards as usize));
+    let shards = view.shards.len().max(view.spec.as_ref().map_or(0, |spec| spec.shards as usize));
     let memory = usize::try_from(memory::limit().bytes).unwrap_or(usize::MAX);
     let core = CoreConfig {
         cluster_id,
@@ -144,7 +147,7 @@ async fn serve(config: Config) -> anyhow::Result<()> {
     let (outbox, inbox) = mpsc::unbounded_channel();
     let drain = Duration::from_millis(config.drain_ms);
     let (workers, threads) =
-        start_workers(&core, &reply.workers, &topology, listeners, &mtls, drain, &outbox)?;
+        start_workers(&core, &reply.workers, &installation, listeners, &mtls, drain, &outbox)?;
     let ready = Arc::new(AtomicBool::new(true));
     let topology = sentinels.watch_one_founding(Some(topology));
     let admin = Admin {
@@ -248,32 +251,26 @@ type Threads = Vec<JoinHandle<anyhow::Result<()>>>;
 fn start_workers(
     core: &CoreConfig,
     ids: &[u64],
-    topology: &v1::Topology,
+    installation: &Arc<Installation>,
     listeners: Listeners,
     mtls: &Mtls,
     drain: Duration,
     outbox: &mpsc::UnboundedSender<worker::FromWorker>,
 ) -> anyhow::Result<(Workers, Threads)> {
-    let topology = Arc::new(topology.clone());
     let mut tls_listeners = listeners.tls.into_iter();
     let mut plain_listeners = listeners.plain.into_iter();
     let (senders, inboxes): (Vec<_>, Vec<_>) =
         (0..core.worker_count).map(|_| mpsc::unbounded_channel::<ToWorker>()).unzip();
-    let board = worker::StatsBoard::default();
-    let limits = SharedLimits::default();
+    let shared = worker::SharedByInstance::default();
     let mut threads = Vec::new();
     for (index, (&id, inbox)) in ids.iter().zip(inboxes).enumerate() {
         let mut other_workers = senders.clone();
         other_workers.remove(index);
         let start = WorkerStart {
             index,
-            core: CoreConfig {
-                worker_index: index as u32,
-                seed: holdfast_platform::random::number(),
-                ..core.clone()
-            },
+            core: CoreConfig { worker_index: index as u32, ..core.clone() },
             id: WorkerId(id),
-            topology: topology.clone(),
+            installation: installation.clone(),
             tls_listener: tls_listeners.next(),
             plain_listener: plain_listeners.next(),
             tls: listeners.certificate.clone(),
@@ -281,8 +278,7 @@ fn start_workers(
             proxy_protocol: listeners.proxy_protocol,
             drain,
             other_workers,
-            board: board.clone(),
-            limits: limits.clone(),
+            shared: shared.clone(),
             inbox,
             outbox: outbox.clone(),
         };

@@ -3,6 +3,8 @@
 //! - `POST /cluster/command` with a command in RESP: commands about clients concern those of all
 //!   proxies. The body of the answer is, for each worker there, the length of its reply (32 bits,
 //!   little endian) and the reply.
+//! - `POST /cluster/command/ID`: the same about the instance with this id. It has a path of its own because a proxy that
+//!   knows no instances must not take it for one about `default`.
 //! - `POST /cluster/version` with a number: answered when all workers there have the cluster's
 //!   metadata of at least this version.
 //!
@@ -14,6 +16,7 @@ use axum::http::{Request, StatusCode, header::AUTHORIZATION};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use holdfast_platform::http;
 use holdfast_platform::mtls::{Mtls, Role};
+use holdfast_proto::ids::InstanceId;
 use holdfast_proto::v1;
 use std::time::Duration;
 
@@ -33,9 +36,17 @@ pub(crate) struct Proof {
     pub(crate) mtls: Mtls,
 }
 
+/// Where commands about an instance go.
+pub(crate) fn command_path(instance: InstanceId) -> String {
+    match instance {
+        InstanceId::DEFAULT => COMMAND.to_owned(),
+        InstanceId(id) => format!("{COMMAND}/{id}"),
+    }
+}
+
 /// The answers of the workers of all other proxies, and [`SILENCE`] for each that gives none in time.
 pub(crate) async fn ask(
-    path: &'static str,
+    path: &str,
     topology: &v1::Topology,
     own: &str,
     proof: &Proof,
@@ -51,8 +62,9 @@ pub(crate) async fn ask(
         }
         asked.push(addr);
         let (addr, proof, request) = (addr.to_owned(), proof.clone(), request.clone());
+        let path = path.to_owned();
         calls.spawn(async move {
-            tokio::time::timeout(PATIENCE, call(path, &addr, &proof, request)).await
+            tokio::time::timeout(PATIENCE, call(&path, &addr, &proof, request)).await
         });
     }
     let mut answers = Vec::new();

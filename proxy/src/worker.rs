@@ -1,67 +1,46 @@
-//! One worker: a thread with its own runtime, listeners, links and core.
+//! One worker: a thread with its own runtime and listeners, and a [`Shell`] for each instance that has been asked for.
 //!
-//! All its tasks run on its thread and share the core through a `RefCell`; no borrow lives across
-//! an await. After each call into the core, [`Shell::settle`] wakes the tasks that write the buffers which got
-//! bytes, one for each link and one for all clients; they run after the tasks that are ready already, so what arrives
-//! together leaves together, in one write per connection.
-//!
-//! Hot path: nothing here may block or log per command.
+//! Only shells that are awake are ever gone through, and not for any command.
 
-use crate::client_io::{self, Connection, Handshakes};
+use crate::client_io::{self, Handshakes};
 use crate::clock;
-use crate::core::index::{ClientIndex, LinkIndex};
-use crate::core::{
-    Action, Change, ChangeError, CoreConfig, OutageReport, Redirected, Stats, WorkerCore,
-};
-use crate::core::{Drain, SharedLimits};
-use crate::link_io;
-use crate::under_way::{Ticket, UnderWay};
+use crate::core::{Change, CoreConfig, Drain, OutageReport, Stats, only_reads};
+use crate::installation::Installation;
+use crate::shell::{Shared, Shell, ToShell};
 use anyhow::Context as _;
 use bytes::{Bytes, BytesMut};
 use holdfast_platform::beats::Alarm;
-use holdfast_platform::clock::until_next;
 use holdfast_platform::log_filter;
 use holdfast_platform::mtls::Mtls;
+use holdfast_platform::sync::lock;
 use holdfast_platform::tls::TlsSettings;
 use holdfast_platform::usage::Usage;
-use holdfast_proto::ids::{ShardId, Term, WorkerId};
+use holdfast_proto::ids::{InstanceId, ShardId, Term, WorkerId};
 use holdfast_proto::v1;
-use std::cell::{Cell, RefCell};
-use std::future::poll_fn;
+use std::cell::{Cell, OnceCell, RefCell};
+use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::rc::Rc;
-use std::sync::{Arc, Mutex, PoisonError};
-use std::task::{Poll, Waker};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 use tokio::io::DuplexStream;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::task::LocalSet;
 
-/// What the control thread tells a worker.
+/// How much later than its creator, or another worker, a worker may hear of an instance. A guess: it takes milliseconds.
+pub(crate) const NEWS_WITHIN: Duration = Duration::from_secs(1);
+/// A shell that has been unused for so many seconds becomes dormant. Waking costs a connection to each node.
+const UNUSED_S_MAX: u32 = 5;
+
+/// What the control thread and other workers tell a worker.
 pub(crate) enum ToWorker {
-    Topology(Arc<v1::Topology>),
-    NewSession(WorkerId),
-    Stats(oneshot::Sender<Stats>),
-    Traffic(oneshot::Sender<v1::Traffic>),
-    /// A command of another worker's client that concerns the clients of all.
-    Ask {
-        request: Bytes,
-        reply: oneshot::Sender<Bytes>,
-    },
-    /// Clients of that worker watch commands, or do so no more.
-    Monitoring {
-        worker: usize,
-        on: bool,
-    },
-    /// A line for clients that watch commands.
-    Monitored(Bytes, Ticket),
-    /// About clients that track for clients of other workers.
-    Redirected(Redirected, Ticket),
-    /// What came of [`FromWorker::Propose`].
-    Proposed {
-        ask: usize,
-        result: Result<u64, ChangeError>,
-    },
+    Topology(Arc<Installation>),
+    /// The first id for an instance, or the one that [`FromWorker::RenewSession`] asked for.
+    NewSession(InstanceId, WorkerId),
+    /// By the instance's name; `None` is `default`.
+    Stats(oneshot::Sender<Vec<(Option<String>, Stats)>>),
+    Traffic(oneshot::Sender<Vec<(InstanceId, v1::Traffic)>>),
+    Shell(InstanceId, ToShell),
     /// A client of the process's own.
     Client(DuplexStream),
     /// Accept nobody any more; end when no client has a command running.
@@ -72,16 +51,19 @@ pub(crate) enum ToWorker {
 pub(crate) enum FromWorker {
     /// The session that a worker had under this id is over.
     RenewSession {
+        instance: InstanceId,
         worker: usize,
         expired: WorkerId,
     },
     /// The other proxies are to carry out a command and bring back their workers' answers.
     AskProxies {
+        instance: InstanceId,
         request: Bytes,
         reply: oneshot::Sender<Vec<Bytes>>,
     },
-    /// A client changes the cluster's metadata.
+    /// A client changes its instance's metadata.
     Propose {
+        instance: InstanceId,
         worker: usize,
         ask: usize,
         change: Change,
@@ -98,8 +80,9 @@ pub(crate) enum FromWorker {
 pub(crate) struct WorkerStart {
     pub(crate) index: usize,
     pub(crate) core: CoreConfig,
+    /// For `default`.
     pub(crate) id: WorkerId,
-    pub(crate) topology: Arc<v1::Topology>,
+    pub(crate) installation: Arc<Installation>,
     pub(crate) tls_listener: Option<TcpListener>,
     pub(crate) plain_listener: Option<TcpListener>,
     pub(crate) tls: Option<TlsSettings>,
@@ -109,44 +92,68 @@ pub(crate) struct WorkerStart {
     pub(crate) drain: Duration,
     /// The other workers.
     pub(crate) other_workers: Vec<mpsc::UnboundedSender<ToWorker>>,
-    /// What every worker counted lately, by index.
-    pub(crate) board: StatsBoard,
-    pub(crate) limits: SharedLimits,
+    pub(crate) shared: SharedByInstance,
     pub(crate) inbox: mpsc::UnboundedReceiver<ToWorker>,
     pub(crate) outbox: mpsc::UnboundedSender<FromWorker>,
 }
 
-/// Where workers leave their numbers for each other, once a second.
-pub(crate) type StatsBoard = Arc<Mutex<Vec<Stats>>>;
+/// Where the workers of a proxy find what they share of each instance.
+#[derive(Clone, Default)]
+pub(crate) struct SharedByInstance(Arc<Mutex<BTreeMap<InstanceId, Weak<Shared>>>>);
 
-/// What the tasks of a worker share.
-pub(crate) struct Shell {
-    index: usize,
-    pub(crate) core: RefCell<WorkerCore>,
+impl SharedByInstance {
+    fn of(&self, instance: InstanceId) -> Arc<Shared> {
+        let mut all = lock(&self.0);
+        all.get(&instance).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let shared = Arc::default();
+            all.retain(|_, shared| shared.strong_count() > 0);
+            all.insert(instance, Arc::downgrade(&shared));
+            shared
+        })
+    }
+}
+
+/// What all shells of a worker use.
+pub(crate) struct Thread {
+    pub(crate) index: usize,
+    /// Each core's is made of it. Its budgets for clients' memory and for subscriptions are the whole process's.
+    pub(crate) config: CoreConfig,
     /// Buffer that all clients' bytes are read into; pieces are cut off as they fill.
     pub(crate) pool: RefCell<BytesMut>,
-    /// By client index.
-    client_connections: RefCell<Vec<Option<Rc<Connection>>>>,
-    /// Clients whose output is to be looked at, and the task that does so.
-    unwritten: RefCell<Vec<ClientIndex>>,
-    writer: RefCell<Waker>,
-    /// Tasks by link.
-    link_wakers: RefCell<Vec<Option<Waker>>>,
-    /// Links whose connection is to be dropped.
-    pub(crate) link_closes: RefCell<Vec<bool>>,
-    other_workers: Vec<mpsc::UnboundedSender<ToWorker>>,
-    pub(crate) under_way: UnderWay,
-    board: StatsBoard,
-    tick: Notify,
-    dirty_clients: RefCell<Vec<ClientIndex>>,
-    dirty_links: RefCell<Vec<LinkIndex>>,
-    actions: RefCell<Vec<Action>>,
-    outbox: mpsc::UnboundedSender<FromWorker>,
-    pub(crate) handshakes: Handshakes,
+    /// The other workers.
+    pub(crate) others: Vec<mpsc::UnboundedSender<ToWorker>>,
+    pub(crate) outbox: mpsc::UnboundedSender<FromWorker>,
     /// Secures the links.
     pub(crate) mtls: Mtls,
+    /// Of all shells that are awake.
+    pub(crate) links: Cell<usize>,
+}
+
+impl Thread {
+    /// The other workers have about as many as this one.
+    pub(crate) fn links_of_process(&self) -> usize {
+        (self.others.len() + 1) * self.links.get()
+    }
+}
+
+/// See the module's description.
+pub(crate) struct Worker {
+    pub(crate) thread: Rc<Thread>,
+    installation: RefCell<Arc<Installation>>,
+    /// Always awake.
+    pub(crate) default: Rc<Shell>,
+    /// Of the other instances: the id of the next session, and the shell.
+    ids: RefCell<BTreeMap<InstanceId, WorkerId>>,
+    shells: RefCell<BTreeMap<InstanceId, Rc<Shell>>>,
+    /// Those of `shells` that are not dormant.
+    awake: RefCell<Vec<Rc<Shell>>>,
+    lobby: OnceCell<Rc<Shell>>,
+    shared: SharedByInstance,
+    /// A topology or an id has come.
+    pub(crate) news: Notify,
+    pub(crate) handshakes: Handshakes,
     pub(crate) proxy_protocol: bool,
-    /// Of clients, also those that the core is done with and that are being closed.
+    /// Of clients, also those that no core has yet, or any more.
     pub(crate) connections: Cell<usize>,
 }
 
@@ -159,53 +166,51 @@ pub(crate) fn run(start: WorkerStart) -> anyhow::Result<()> {
 
 async fn serve(start: WorkerStart) -> anyhow::Result<()> {
     let mut inbox = start.inbox;
-    let strangers_max = start.core.strangers_max;
-    let mut core = WorkerCore::new(start.core, start.id, start.topology, clock::now());
-    core.share_limits(start.limits);
-    log_filter::set(core.log_directives());
-    let shell = Rc::new(Shell {
+    let thread = Rc::new(Thread {
         index: start.index,
-        core: RefCell::new(core),
-        pool: RefCell::new(BytesMut::new()),
-        client_connections: RefCell::default(),
-        unwritten: RefCell::default(),
-        writer: RefCell::new(Waker::noop().clone()),
-        link_wakers: RefCell::default(),
-        link_closes: RefCell::default(),
-        other_workers: start.other_workers,
-        under_way: UnderWay::default(),
-        board: start.board,
-        tick: Notify::new(),
-        dirty_clients: RefCell::default(),
-        dirty_links: RefCell::default(),
-        actions: RefCell::default(),
+        config: start.core,
+        pool: RefCell::default(),
+        others: start.other_workers,
         outbox: start.outbox,
-        handshakes: Handshakes::new(strangers_max),
         mtls: start.mtls,
+        links: Cell::new(0),
+    });
+    let (shared, view) = (start.shared.of(InstanceId::DEFAULT), start.installation.default_view());
+    let default = Shell::new(thread.clone(), shared, start.id, view);
+    log_filter::set(default.core.borrow().log_directives());
+    default.wake();
+    let worker = Rc::new(Worker {
+        handshakes: Handshakes::new(thread.config.strangers_max),
+        thread,
+        installation: RefCell::new(start.installation),
+        default,
+        ids: RefCell::default(),
+        shells: RefCell::default(),
+        awake: RefCell::default(),
+        lobby: OnceCell::new(),
+        shared: start.shared,
+        news: Notify::new(),
         proxy_protocol: start.proxy_protocol,
         connections: Cell::new(0),
     });
-    shell.settle(None);
     let mut listeners = Vec::new();
     for (listener, tls) in [(start.tls_listener, start.tls), (start.plain_listener, None)] {
         if let Some(listener) = listener {
             let listener =
                 tokio::net::TcpListener::from_std(listener).context("registering a listener")?;
-            let task = client_io::accept(shell.clone(), listener, tls);
+            let task = client_io::accept(worker.clone(), listener, tls);
             listeners.push(tokio::task::spawn_local(task));
         }
     }
-    tokio::task::spawn_local(write_to_clients(shell.clone()));
-    tokio::task::spawn_local(tick(shell.clone()));
-    tokio::task::spawn_local(exchange_stats(shell.clone()));
-    obey(&shell, &mut inbox).await;
+    tokio::task::spawn_local(worker.clone().look_after_shells());
+    worker.obey(&mut inbox).await;
     for listener in listeners {
         listener.abort();
     }
     // The last requests may need a new topology, or the answers of other workers.
-    let obeying = shell.clone();
-    tokio::task::spawn_local(async move { obey(&obeying, &mut inbox).await });
-    shell.drain(start.drain).await;
+    let obeying = worker.clone();
+    tokio::task::spawn_local(async move { obeying.obey(&mut inbox).await });
+    worker.drain(start.drain).await;
     Ok(())
 }
 
@@ -226,279 +231,195 @@ async fn next_message(
     message
 }
 
-/// Does what the worker is told, until that is to drain.
-async fn obey(shell: &Rc<Shell>, inbox: &mut mpsc::UnboundedReceiver<ToWorker>) {
-    let mut monitoring: Vec<usize> = Vec::new();
-    let mut waiting = 0;
-    while let Some(message) = next_message(inbox, &mut waiting).await {
-        match message {
-            ToWorker::Topology(topology) => {
-                shell.core.borrow_mut().topology(topology, clock::now());
-                log_filter::set(shell.core.borrow().log_directives());
-                shell.settle(None);
+impl Worker {
+    pub(crate) fn installation(&self) -> Arc<Installation> {
+        self.installation.borrow().clone()
+    }
+
+    /// With the newest metadata, but perhaps dormant. `None`: this worker knows no such instance, or has no id for it yet.
+    pub(crate) fn shell(&self, instance: InstanceId) -> Option<Rc<Shell>> {
+        if instance == InstanceId::DEFAULT {
+            return Some(self.default.clone());
+        }
+        let view = self.installation.borrow().view(instance)?;
+        let id = *self.ids.borrow().get(&instance)?;
+        let new = || Shell::new(self.thread.clone(), self.shared.of(instance), id, view.clone());
+        let shell = self.shells.borrow_mut().entry(instance).or_insert_with(new).clone();
+        shell.follow(view);
+        Some(shell)
+    }
+
+    /// The same, but it waits so long for the instance and the id.
+    pub(crate) async fn await_shell(
+        &self,
+        instance: InstanceId,
+        patience: Duration,
+    ) -> Option<Rc<Shell>> {
+        let deadline = tokio::time::Instant::now() + patience;
+        loop {
+            if let Some(shell) = self.shell(instance) {
+                return Some(shell);
             }
-            ToWorker::NewSession(worker) => {
-                shell.core.borrow_mut().new_session(worker, clock::now());
-                shell.settle(None);
-            }
-            ToWorker::Traffic(reply) => drop(reply.send(shell.core.borrow_mut().take_traffic())),
-            // Anybody may ask for the metrics, and leave.
-            ToWorker::Stats(reply) if reply.is_closed() => {}
-            ToWorker::Stats(reply) => {
-                let _ = reply.send(shell.core.borrow_mut().stats().clone());
-                tokio::task::yield_now().await;
-            }
-            ToWorker::Ask { request, reply }
-                if reply.is_closed() && crate::core::only_reads(&request) => {}
-            ToWorker::Ask { request, reply } => {
-                let answer = shell.core.borrow_mut().answer_worker(&request, clock::now());
-                let _ = reply.send(answer);
-                shell.settle(None);
-                // It may have taken long, and many more may wait.
-                tokio::task::yield_now().await;
-            }
-            ToWorker::Monitoring { worker, on } => {
-                monitoring.retain(|known| *known != worker);
-                if on {
-                    monitoring.push(worker);
+            tokio::time::timeout_at(deadline, self.news.notified()).await.ok()?;
+        }
+    }
+
+    /// To be called before a shell is given a client.
+    pub(crate) fn wake(&self, shell: &Rc<Shell>) {
+        if shell.wake() {
+            self.awake.borrow_mut().push(shell.clone());
+        }
+    }
+
+    /// Holds clients that are of no instance yet, under the usual limits for those that have not logged in. It has no nodes,
+    /// and no user who can log in.
+    pub(crate) fn lobby(&self) -> &Rc<Shell> {
+        self.lobby.get_or_init(|| {
+            let users = [("default".to_owned(), "off".to_owned())].into();
+            let spec = Some(v1::ClusterSpec { users, ..Default::default() });
+            let view = Arc::new(v1::Topology { spec, ..Default::default() });
+            let lobby = Shell::new(self.thread.clone(), Arc::default(), WorkerId(0), view);
+            lobby.wake();
+            lobby
+        })
+    }
+
+    /// Those of all instances that are not dormant.
+    fn awake_shells(&self) -> Vec<Rc<Shell>> {
+        [&self.default].into_iter().chain(&*self.awake.borrow()).cloned().collect()
+    }
+
+    /// Does what the worker is told, until that is to drain.
+    async fn obey(self: &Rc<Self>, inbox: &mut mpsc::UnboundedReceiver<ToWorker>) {
+        let mut waiting = 0;
+        while let Some(message) = next_message(inbox, &mut waiting).await {
+            match message {
+                ToWorker::Topology(installation) => self.follow(installation),
+                ToWorker::NewSession(instance, id) => self.begin_session(instance, id),
+                ToWorker::Traffic(reply) => {
+                    let of = |it: &Rc<Shell>| (it.instance, it.core.borrow_mut().take_traffic());
+                    let _ = reply.send(self.awake_shells().iter().map(of).collect());
                 }
-                shell.core.borrow_mut().set_monitors_elsewhere(!monitoring.is_empty());
-                shell.settle(None);
-            }
-            ToWorker::Monitored(line, _ticket) => {
-                shell.core.borrow_mut().monitored(&line);
-                shell.settle(None);
-            }
-            ToWorker::Redirected(message, _ticket) => {
-                shell.core.borrow_mut().redirected(message, clock::now());
-                shell.settle(None);
-            }
-            ToWorker::Proposed { ask, result } => {
-                shell.core.borrow_mut().proposed(ask, result, clock::now());
-                shell.settle(None);
-            }
-            ToWorker::Client(stream) => {
-                let nowhere = SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), 0);
-                tokio::task::spawn_local(client_io::serve(shell.clone(), stream, nowhere));
-            }
-            ToWorker::Drain => break,
-        }
-    }
-}
-
-/// One task does it for all, which is cheaper than to run each client's own. A turn is for all who wait: with fewer,
-/// links and busy clients would bring more than leaves.
-async fn write_to_clients(shell: Rc<Shell>) {
-    let mut turn = Vec::new();
-    poll_fn(|cx| {
-        shell.writer.borrow_mut().clone_from(cx.waker());
-        // Who comes meanwhile wakes this task again.
-        std::mem::swap(&mut turn, &mut *shell.unwritten.borrow_mut());
-        for index in turn.drain(..) {
-            let connection = shell.client_connections.borrow().get(index.index()).cloned();
-            if let Some(connection) = connection.flatten() {
-                connection.write(&shell);
-            }
-        }
-        Poll::Pending
-    })
-    .await
-}
-
-async fn tick(shell: Rc<Shell>) {
-    let mut alarm = Alarm::new();
-    loop {
-        let interval = shell.core.borrow().tick_interval();
-        // Every other tick is all that would wake an idle machine then.
-        let period = WorkerCore::TICK * if shell.core.borrow().is_at_rest() { 2 } else { 1 };
-        tokio::select! {
-            () = alarm.until_next(period), if interval >= WorkerCore::TICK => {}
-            () = tokio::time::sleep(until_next(interval)), if interval < WorkerCore::TICK => {}
-            () = shell.tick.notified() => {
-                tokio::time::sleep(Duration::from_millis(1)).await;
-            }
-        }
-        shell.core.borrow_mut().tick(clock::now());
-        shell.settle(None);
-    }
-}
-
-/// Leaves this worker's numbers for the others and takes theirs.
-async fn exchange_stats(shell: Rc<Shell>) {
-    let mut alarm = Alarm::new();
-    loop {
-        alarm.until_next(Duration::from_secs(1)).await;
-        shell.core.borrow_mut().set_usage(Usage::now());
-        if shell.other_workers.is_empty() {
-            continue;
-        }
-        let own = shell.core.borrow_mut().stats().clone();
-        let mut others = Stats::default();
-        {
-            let mut board = shell.board.lock().unwrap_or_else(PoisonError::into_inner);
-            if board.len() <= shell.index {
-                board.resize_with(shell.index + 1, Stats::default);
-            }
-            board[shell.index] = own;
-            for (index, stats) in board.iter().enumerate() {
-                if index != shell.index {
-                    others.merge(stats);
+                // Anybody may ask for the metrics, and leave.
+                ToWorker::Stats(reply) if reply.is_closed() => {}
+                ToWorker::Stats(reply) => {
+                    let _ = reply.send(self.stats().await);
                 }
+                ToWorker::Shell(instance, ToShell::Ask { request, reply })
+                    if only_reads(&request) && (reply.is_closed() || !self.has_shell(instance)) => {
+                }
+                ToWorker::Shell(instance, message) => {
+                    // It may take long, and many more may wait.
+                    let is_command = matches!(message, ToShell::Ask { .. });
+                    self.pass_on(instance, message);
+                    if is_command {
+                        tokio::task::yield_now().await;
+                    }
+                }
+                ToWorker::Client(stream) => {
+                    let nowhere = SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), 0);
+                    tokio::task::spawn_local(client_io::serve(self.clone(), stream, nowhere, None));
+                }
+                ToWorker::Drain => break,
             }
         }
-        shell.core.borrow_mut().set_others_stats(others);
     }
-}
 
-/// Passes a command on to the other workers of all proxies and brings back their answers.
-async fn ask_workers(shell: Rc<Shell>, ask: usize, request: Bytes) {
-    let mut answers = Vec::with_capacity(shell.other_workers.len());
-    let mut waiting = Vec::with_capacity(shell.other_workers.len());
-    for other in &shell.other_workers {
-        let (reply, answer) = oneshot::channel();
-        // A worker that has been drained has no clients.
-        let _ = other.send(ToWorker::Ask { request: request.clone(), reply });
-        waiting.push(answer);
+    fn has_shell(&self, instance: InstanceId) -> bool {
+        instance == InstanceId::DEFAULT || self.shells.borrow().contains_key(&instance)
     }
-    let (reply, others) = oneshot::channel();
-    let _ = shell.outbox.send(FromWorker::AskProxies { request, reply });
-    for answer in waiting {
-        if let Ok(answer) = answer.await {
-            answers.push(answer);
-        }
-    }
-    answers.extend(others.await.unwrap_or_default());
-    shell.core.borrow_mut().workers_answered(ask, &answers, clock::now());
-    shell.settle(None);
-}
 
-impl Shell {
-    /// Wakes the tasks that have something to write and carries out what the core asks for. `running` is
-    /// the client whose task this is called from: it looks at its own output anyway.
-    pub(crate) fn settle(self: &Rc<Self>, running: Option<ClientIndex>) {
-        let mut clients = self.dirty_clients.borrow_mut();
-        let mut links = self.dirty_links.borrow_mut();
-        let mut actions = self.actions.borrow_mut();
-        let hurry = {
-            let mut core = self.core.borrow_mut();
-            core.take_dirty(&mut clients, &mut links, &mut actions);
-            core.tick_interval() < WorkerCore::TICK
+    fn follow(&self, installation: Arc<Installation>) {
+        self.installation.replace(installation.clone());
+        self.ids.borrow_mut().retain(|id, _| installation.instance(*id).is_some());
+        let exists = |shell: &Shell| {
+            installation.instance(shell.instance).is_some_and(|instance| shell.is_of(instance))
         };
-        let mut unwritten = self.unwritten.borrow_mut();
-        let was_idle = unwritten.is_empty();
-        unwritten.extend(clients.drain(..).filter(|index| running != Some(*index)));
-        if was_idle && !unwritten.is_empty() {
-            self.writer.borrow().wake_by_ref();
+        self.awake.borrow_mut().retain(|shell| exists(shell));
+        for (_, shell) in self.shells.borrow_mut().extract_if(.., |_, shell| !exists(shell)) {
+            shell.end();
         }
-        for link in links.drain(..) {
-            self.wake_link(link);
-        }
-        if hurry {
-            self.tick.notify_one();
-        }
-        for action in actions.drain(..) {
-            self.perform(action);
-        }
-    }
-
-    fn perform(self: &Rc<Self>, action: Action) {
-        match action {
-            Action::OpenLink { link } => {
-                tokio::task::spawn_local(link_io::run(self.clone(), link));
-            }
-            Action::CloseLink { link } => {
-                let mut closes = self.link_closes.borrow_mut();
-                if closes.len() <= link {
-                    closes.resize(link.index() + 1, false);
-                }
-                closes[link.index()] = true;
-                drop(closes);
-                self.wake_link(link);
-            }
-            Action::AskWorkers { ask, request } => {
-                tokio::task::spawn_local(ask_workers(self.clone(), ask, request));
-            }
-            Action::Monitoring { on } => {
-                for other in &self.other_workers {
-                    let _ = other.send(ToWorker::Monitoring { worker: self.index, on });
-                }
-            }
-            Action::Monitored { line } => {
-                for other in &self.other_workers {
-                    let _ = other
-                        .send(ToWorker::Monitored(line.clone(), self.under_way.add(line.len())));
-                }
-            }
-            Action::Redirect(message) => {
-                let worker = message.addressee(self.other_workers.len() + 1);
-                let ticket = self.under_way.add(message.held_bytes());
-                // This one is not among them.
-                if let Some(other) =
-                    self.other_workers.get(worker - usize::from(worker > self.index))
-                {
-                    let _ = other.send(ToWorker::Redirected(message, ticket));
-                }
-            }
-            Action::Propose { ask, change } => {
-                let _ = self.outbox.send(FromWorker::Propose { worker: self.index, ask, change });
-            }
-            Action::RenewSession { expired } => {
-                let _ = self.outbox.send(FromWorker::RenewSession { worker: self.index, expired });
-            }
-            Action::OutageOver { shard, term, outage } => {
-                let unix_ms = clock::now().unix_us / 1000;
-                let _ = self.outbox.send(FromWorker::OutageOver { shard, term, outage, unix_ms });
+        for shell in self.awake_shells() {
+            if let Some(view) = installation.view(shell.instance) {
+                shell.follow(view);
             }
         }
+        log_filter::set(self.default.core.borrow().log_directives());
+        self.news.notify_waiters();
     }
 
-    /// Takes a pending order to drop a link's connection.
-    pub(crate) fn take_link_close(&self, link: LinkIndex) -> bool {
-        self.link_closes.borrow_mut().get_mut(link.index()).is_some_and(std::mem::take)
-    }
-
-    pub(crate) fn set_connection(&self, index: ClientIndex, connection: Option<Rc<Connection>>) {
-        let mut connections = self.client_connections.borrow_mut();
-        if connections.len() <= index.index() {
-            connections.resize(index.index() + 1, None);
+    fn begin_session(&self, instance: InstanceId, id: WorkerId) {
+        if self.has_shell(instance)
+            && let Some(shell) = self.shell(instance)
+        {
+            self.wake(&shell);
+            shell.core.borrow_mut().new_session(id, clock::now());
+            shell.settle(None);
         }
-        connections[index.index()] = connection;
+        self.ids.borrow_mut().insert(instance, id);
+        self.news.notify_waiters();
     }
 
-    pub(crate) fn set_link_waker(&self, link: LinkIndex, waker: Option<&Waker>) {
-        set_waker(&self.link_wakers, link.index(), waker);
+    /// Makes the shell if there is none: CLIENT PAUSE and MONITOR also hold for clients that come later.
+    fn pass_on(self: &Rc<Self>, instance: InstanceId, message: ToShell) {
+        if let Some(shell) = self.shell(instance) {
+            return self.deliver(&shell, message);
+        }
+        let worker = self.clone();
+        tokio::task::spawn_local(async move {
+            if let Some(shell) = worker.await_shell(instance, NEWS_WITHIN).await {
+                worker.deliver(&shell, message);
+            }
+        });
     }
 
-    /// Each worker has one to each node.
-    pub(crate) fn links_of_process(&self) -> usize {
-        (self.other_workers.len() + 1) * self.link_wakers.borrow().len()
+    fn deliver(&self, shell: &Rc<Shell>, message: ToShell) {
+        // The nodes are told of a pause, and the other workers of statistics that were reset.
+        if matches!(&message, ToShell::Ask { request, .. } if !only_reads(request)) {
+            self.wake(shell);
+        }
+        shell.obey(message);
     }
 
-    fn wake_link(&self, link: LinkIndex) {
-        if let Some(Some(waker)) = self.link_wakers.borrow().get(link.index()) {
-            waker.wake_by_ref();
+    /// Of all instances that have a shell. Clients are served in between.
+    async fn stats(&self) -> Vec<(Option<String>, Stats)> {
+        let installation = self.installation();
+        let shells: Vec<_> =
+            [&self.default].into_iter().chain(self.shells.borrow().values()).cloned().collect();
+        let mut all = Vec::with_capacity(shells.len());
+        for shell in shells {
+            let name = installation.instance(shell.instance).map(|it| it.name.clone());
+            all.push((name, shell.core.borrow_mut().stats().clone()));
+            tokio::task::yield_now().await;
+        }
+        all
+    }
+
+    /// Once a second: has the shells exchange their numbers, and lets unused ones sleep.
+    async fn look_after_shells(self: Rc<Self>) {
+        let mut alarm = Alarm::new();
+        loop {
+            alarm.until_next(Duration::from_secs(1)).await;
+            let usage = Usage::now();
+            for shell in self.awake_shells() {
+                shell.exchange_stats(usage);
+                tokio::task::yield_now().await;
+            }
+            let is_due = |shell: &mut Rc<Shell>| shell.count_unused() > UNUSED_S_MAX;
+            self.awake.borrow_mut().extract_if(.., is_due).for_each(|shell| shell.sleep());
         }
     }
 
     /// Lets the clients go; ends with their connections, or with the grace period.
-    async fn drain(self: &Rc<Self>, grace: Duration) {
+    async fn drain(&self, grace: Duration) {
         let began = tokio::time::Instant::now();
         while self.connections.get() > 0 && began.elapsed() < grace {
             let stage = if began.elapsed() < grace / 2 { Drain::Patient } else { Drain::Final };
-            self.core.borrow_mut().drain(stage);
-            self.settle(None);
+            for shell in self.awake_shells().iter().chain(self.lobby.get()) {
+                shell.core.borrow_mut().drain(stage);
+                shell.settle(None);
+            }
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
-    }
-}
-
-fn set_waker(wakers: &RefCell<Vec<Option<Waker>>>, index: usize, waker: Option<&Waker>) {
-    let mut wakers = wakers.borrow_mut();
-    if wakers.len() <= index {
-        wakers.resize(index + 1, None);
-    }
-    match (&mut wakers[index], waker) {
-        (Some(old), Some(new)) => old.clone_from(new),
-        (slot, new) => *slot = new.cloned(),
     }
 }

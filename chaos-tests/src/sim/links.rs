@@ -288,7 +288,8 @@ impl World {
             }
             Action::RenewSession { expired: id } => {
                 self.note(|| format!("{seat}: the session of {id} is over"));
-                self.registration(seat.proxy, Input::Expired { worker: seat.worker, id });
+                let instance = holdfast_proto::ids::InstanceId::DEFAULT;
+                self.registration(seat.proxy, Input::Expired { instance, worker: seat.worker, id });
             }
             Action::Redirect(message) => {
                 let others = 0..self.proxies[seat.proxy].workers.len();
@@ -327,7 +328,7 @@ impl World {
         for effect in effects {
             match effect {
                 Effect::Register(request) => self.register_proxy(at, request),
-                Effect::Begin { worker, id } => {
+                Effect::Begin { worker, id, .. } => {
                     let seat = Seat { proxy: at, worker };
                     self.note(|| format!("{seat} goes on as {id}"));
                     self.with_worker(seat, |worker, now| worker.core.new_session(id, now));

@@ -40,6 +40,8 @@ pub(crate) struct Base {
     pub(super) stats: Stats,
     pub(super) rng: Rng,
     pub(super) actions: Vec<Action>,
+    /// Clients with a request for the shell, of which that has not been told.
+    pub(super) referred: Vec<ClientIndex>,
 }
 
 impl Base {
@@ -70,6 +72,7 @@ impl Base {
             stats: Stats::default(),
             rng,
             actions: Vec::new(),
+            referred: Vec::new(),
         };
         base.set_now(now);
         base

@@ -24,6 +24,7 @@ mod base;
 mod clients;
 mod commands;
 mod config;
+mod dormancy;
 mod drain;
 mod end_of_input;
 mod events;
@@ -32,6 +33,7 @@ mod metrics;
 mod rates;
 pub mod registration;
 mod respond;
+mod selection;
 mod settings;
 mod stats;
 #[cfg(test)]
@@ -49,6 +51,7 @@ pub use drain::Drain;
 pub use events::LinkInput;
 pub use rates::SharedLimits;
 pub use respond::TOO_MANY_CLIENTS;
+pub(crate) use selection::{Denial, Login, Referral, Refers, Selection};
 pub use stats::{CommandStats, Stats, Traffic};
 pub use upstream::{LatestMoment, Outage as OutageReport};
 
@@ -89,7 +92,7 @@ pub struct ClientKey {
 const CLIENT_COUNT_BITS: u32 = 36;
 const CLIENT_COUNT_MASK: u64 = (1 << CLIENT_COUNT_BITS) - 1;
 
-/// The whole state of one worker: the parts, and what carries events and answers between them.
+/// The whole state of one worker for one instance: the parts, and what carries events and answers between them.
 pub struct WorkerCore {
     base: Base,
 

@@ -103,6 +103,12 @@ impl Base {
         wanted.unwrap_or_else(by_memory).min(self.config.clients_possible)
     }
 
+    /// Whether this worker has its part of `maxclients`.
+    pub(super) fn is_full(&self) -> bool {
+        let workers = self.config.worker_count.max(1) as usize;
+        self.clients.known() >= self.clients_max().div_ceil(workers)
+    }
+
     /// Of the user "default"; empty: none needed.
     pub(super) fn password(&self) -> &str {
         self.topology.spec.as_ref().map_or("", |spec| &spec.password)

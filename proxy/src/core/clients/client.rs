@@ -14,6 +14,7 @@ use crate::core::commands::{
     Account, ChangePlace, ExecRest, Subscriptions, Tracking, Transaction, Unguarded,
 };
 use crate::core::index::ShardIndex;
+use crate::core::selection::Selection;
 use crate::core::upstream::Handle;
 use bytes::BytesMut;
 use holdfast_proto::command::{CommandSpec, Edition};
@@ -51,6 +52,8 @@ pub(crate) enum Stall {
     Paused,
     /// Until a rate limit, or the allowance for local commands, lets the next request through.
     Throttled,
+    /// Until the shell has decided which instance the parked request is for.
+    Referred,
 }
 
 /// The client's last unanswered write to a shard.
@@ -164,6 +167,7 @@ pub(crate) struct Client {
     /// The number of the `EXEC` reply that the output waits for, and the output's length then.
     pub(super) held_output: Option<(u32, u32)>,
     pub(crate) authenticated: bool,
+    pub(crate) selection: Selection,
     /// Whose rights it has.
     pub(crate) account: Arc<Account>,
     pub(crate) resp3: bool,
@@ -273,6 +277,7 @@ impl Client {
             weight: 0,
             trailers: Vec::new(),
             authenticated: false,
+            selection: Selection::default(),
             account,
             resp3: false,
             db: 0,
@@ -315,6 +320,16 @@ impl Client {
             last_command: None,
             change_place: None,
         }
+    }
+
+    /// Takes the bytes and the connection's settings of a client of another core, which has no reply outstanding.
+    pub(crate) fn take_over(&mut self, former: Self) {
+        (self.parked, self.stall) = (former.parked, former.stall);
+        (self.input, self.input_ended) = (former.input, former.input_ended);
+        (self.output, self.reply_mode) = (former.output, former.reply_mode);
+        (self.resp3, self.db, self.labels) = (former.resp3, former.db, former.labels);
+        (self.no_evict, self.no_touch) = (former.no_evict, former.no_touch);
+        (self.created_us, self.spare_records) = (former.created_us, former.spare_records);
     }
 
     /// Adds to [`Client::spare_records`].

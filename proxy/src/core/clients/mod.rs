@@ -245,7 +245,12 @@ impl Clients {
             if let Some(client) = self.of_generation(index, generation)
                 && matches!(
                     client.stall,
-                    Stall::Shard | Stall::Turn | Stall::Paused | Stall::Script | Stall::Throttled
+                    Stall::Shard
+                        | Stall::Turn
+                        | Stall::Paused
+                        | Stall::Script
+                        | Stall::Throttled
+                        | Stall::Referred
                 )
             {
                 client.stall = Stall::None;

@@ -60,6 +60,7 @@ use super::clients::{ReplyMode, Stall, is_heavy_write, is_long_write};
 use crate::core::allowance::{STEPS_PER_DROPPED_REPLY, STEPS_PER_REPLY_BYTE};
 use crate::core::base::Base;
 use crate::core::index::ClientIndex;
+use crate::core::selection::{self, Refers};
 use crate::core::{WorkerCore, respond, stats};
 use bytes::{Bytes, BytesMut};
 use holdfast_proto::command::{self, CommandSpec, Plan, UnknownCommand, flag};
@@ -101,6 +102,7 @@ impl WorkerCore {
             client.reply_mode = ReplyMode::On;
         }
         client.has_looked_for_script = false;
+        client.selection.is_approved = false;
         if ends_caching {
             client.end_tracked_command();
         }
@@ -112,9 +114,16 @@ impl WorkerCore {
             return base.clients.park(index, request, Stall::Reply(reply));
         }
         let Some(client) = base.clients.get_mut(index) else { return };
+        let is_authenticated = client.authenticated;
+        if client.selection.refers == Refers::Everything
+            && !is_http(&request)
+            && let Some(stall) = selection::stall_for(base, index, &request)
+        {
+            return base.clients.park(index, request, stall);
+        }
         let resolved = match resolve(&request) {
             Ok(resolved) => resolved,
-            Err(_) if client.authenticated && is_sentinel(&request) => {
+            Err(_) if is_authenticated && is_sentinel(&request) => {
                 return self.run_local(index, stats::NO_COMMAND, &request, SENTINEL);
             }
             Err(_) if is_sentinel(&request) => {
@@ -130,6 +139,11 @@ impl WorkerCore {
             && base.clients.get(index).is_some_and(|client| client.stall != Stall::None)
         {
             return base.clients.park(index, request, Stall::Reply(last.reply));
+        }
+        if resolved.spec.flags.has(flag::NO_AUTH)
+            && let Some(stall) = selection::stall_for(base, index, &request)
+        {
+            return base.clients.park(index, request, stall);
         }
         let Some(client) = base.clients.get_mut(index) else { return };
         client.last_command = Some(resolved.spec);

@@ -5,7 +5,7 @@ use super::Resolved;
 use super::local::{Handler, describe_client};
 use crate::core::base::Base;
 use crate::core::index::ClientIndex;
-use crate::core::respond;
+use crate::core::{respond, selection};
 use bytes::Bytes;
 use holdfast_proto::acl::{self, Caller, Denied, User};
 use holdfast_proto::command::{self, CommandSpec};
@@ -269,6 +269,11 @@ impl Users {
         user.enabled && user.nopass
     }
 
+    /// The user of this name, if it can log in with this password.
+    pub(crate) fn accepting(&self, name: &str, password: &[u8]) -> Option<&Arc<Account>> {
+        self.get(name).filter(|account| account.user.enabled && account.user.accepts(password))
+    }
+
     /// Makes a client this user if the password is right. `command` is what the client called it.
     pub(super) fn authenticate(
         &self,
@@ -279,10 +284,11 @@ impl Users {
         name: &[u8],
         password: &[u8],
     ) -> bool {
-        let name = text::of(name);
-        let account = self.get(&name);
-        let account = account.filter(|a| a.user.enabled && a.user.accepts(password)).cloned();
-        let Some(account) = account else {
+        let needs_prefix = base.clients.get(index).is_some_and(|it| it.selection.needs_prefix);
+        let own = selection::without_prefix(base, name);
+        let name = text::of(own.unwrap_or(name));
+        let account = self.accepting(&name, password).filter(|_| own.is_some() || !needs_prefix);
+        let Some(account) = account.cloned() else {
             base.stats.auth_failures += 1;
             refusals.log_refusal(base, index, "auth", command.to_vec(), name.into_owned());
             return false;
@@ -290,6 +296,7 @@ impl Users {
         base.clients.set_authenticated(index, true);
         if let Some(client) = base.clients.get_mut(index) {
             client.account = account;
+            client.selection.is_bound = true;
         }
         true
     }
@@ -413,7 +420,20 @@ impl RefusalLog {
             push::Denied::Channel => ("channel", &mut base.stats.denied_channels),
         };
         *count += 1;
-        self.log_refusal_in(base, "lua", asker.client, reason, name.to_vec(), user);
+        let client = describe_client(base, asker.client);
+        self.log_refusal_in(base, "lua", &client, reason, name.to_vec(), user);
+    }
+
+    /// Logs and counts the failed login of a client that another core holds.
+    pub(crate) fn log_failed_login(
+        &mut self,
+        base: &mut Base,
+        client: &str,
+        command: &[u8],
+        user: String,
+    ) {
+        base.stats.auth_failures += 1;
+        self.log_refusal_in(base, "toplevel", client, "auth", command.to_vec(), user);
     }
 
     fn log_refusal(
@@ -427,14 +447,14 @@ impl RefusalLog {
         let client = base.clients.get(index);
         let in_multi = client.is_some_and(|client| client.transaction.is_some());
         let context = if in_multi { "multi" } else { "toplevel" };
-        self.log_refusal_in(base, context, index, reason, object, user);
+        self.log_refusal_in(base, context, &describe_client(base, index), reason, object, user);
     }
 
     fn log_refusal_in(
         &mut self,
         base: &Base,
         context: &'static str,
-        index: ClientIndex,
+        client: &str,
         reason: &'static str,
         mut object: Vec<u8>,
         mut user: String,
@@ -451,7 +471,7 @@ impl RefusalLog {
             context,
             object,
             user,
-            client: describe_client(base, index).trim_end().to_owned(),
+            client: client.trim_end().to_owned(),
             created_us: base.unix_us,
             updated_us: base.unix_us,
         };

@@ -24,8 +24,7 @@ impl WorkerCore {
         if !self.users.is_open() {
             base.clients.admit_stranger();
         }
-        let workers = base.config.worker_count.max(1) as usize;
-        if base.clients.known() >= base.clients_max().div_ceil(workers) {
+        if base.is_full() {
             base.stats.connections_rejected += 1;
             return None;
         }

@@ -3,7 +3,7 @@
 use bytes::BytesMut;
 use holdfast_proto::frame::push::Origin;
 use holdfast_proto::frame::{LINK_VERSION, Request as Frame};
-use holdfast_proto::ids::{NodeId, WorkerId};
+use holdfast_proto::ids::{InstanceId, NodeId, WorkerId};
 use holdfast_proto::topology::Founding;
 
 /// A ping goes out this often. A guess: four per second cost nothing.
@@ -34,6 +34,8 @@ pub(crate) struct Link {
     pub(crate) last_heard_us: u64,
     pub(crate) last_ping_us: u64,
     pub(crate) stuck: bool,
+    /// It is down only because the core was dormant: the first attempt to connect has not ended.
+    pub(crate) is_awaited: bool,
     nonce: u64,
     /// The last registration of subscriptions that the node has taken note of.
     pub(crate) registered: u64,
@@ -56,6 +58,7 @@ impl Link {
             last_heard_us: 0,
             last_ping_us: 0,
             stuck: false,
+            is_awaited: false,
             nonce: 0,
             registered: 0,
             follows: 0,
@@ -72,9 +75,11 @@ impl Link {
         secret: [u8; 32],
         worker: WorkerId,
         founding: Founding,
+        instance: InstanceId,
     ) {
         self.out.clear();
         self.state = LinkState::Greeting;
+        self.is_awaited = false;
         self.last_heard_us = now_us;
         self.last_ping_us = now_us;
         self.stuck = false;
@@ -92,9 +97,14 @@ impl Link {
             node,
             nested_calls: true,
             tracked_keys: true,
-            instance: holdfast_proto::ids::InstanceId::DEFAULT,
+            instance,
         }
         .encode(&mut self.out);
+    }
+
+    /// Whether its node has to confirm subscriptions and changes of the metadata.
+    pub(crate) fn must_confirm(&self) -> bool {
+        self.state != LinkState::Down && !self.stuck || self.is_awaited && !self.addr.is_empty()
     }
 
     pub(crate) fn lost(&mut self) {

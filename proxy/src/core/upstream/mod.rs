@@ -47,7 +47,7 @@ use holdfast_proto::frame::push::Origin;
 use holdfast_proto::frame::{
     ReadOp, ReadRequest, RecordHeader, RecordOp, Request as Frame, begin_write, flags,
 };
-use holdfast_proto::ids::{NodeId, ShardId, Term, WorkerId};
+use holdfast_proto::ids::{InstanceId, NodeId, ShardId, Term, WorkerId};
 use holdfast_proto::migration;
 use holdfast_proto::slot::Slot;
 use holdfast_proto::topology::Founding;
@@ -123,6 +123,7 @@ pub(crate) struct Upstream {
     /// Of the present event.
     now_us: u64,
     founding: Founding,
+    instance: InstanceId,
     router: Router,
     links: IndexVec<LinkIndex, Link>,
     requests: Requests,
@@ -155,6 +156,7 @@ impl Upstream {
             config,
             now_us: 0,
             founding: Founding::default(),
+            instance: InstanceId::DEFAULT,
             router: Router::new(),
             links: IndexVec::new(),
             requests: Requests::new(),
@@ -189,6 +191,7 @@ impl Upstream {
         holds: impl Fn(&Router, &mut Request) -> bool,
     ) {
         self.founding = topology.founding();
+        self.instance = topology.own_instance();
         self.configure_moments(topology);
         let changed = self.router.update(topology);
         if !changed.is_empty() {
@@ -565,13 +568,13 @@ impl Upstream {
 
     /// The version of the metadata that every connected node acts by; `None` without any.
     pub(crate) fn followed_version(&self) -> Option<u64> {
-        let connected = self.links.iter().filter(|l| l.state != LinkState::Down && !l.stuck);
+        let connected = self.links.iter().filter(|link| link.must_confirm());
         connected.map(|link| link.follows).min()
     }
 
     /// The last registration that every connected node has taken note of.
     pub(crate) fn registered(&self) -> Option<u64> {
-        let connected = self.links.iter().filter(|l| l.state != LinkState::Down && !l.stuck);
+        let connected = self.links.iter().filter(|link| link.must_confirm());
         connected.map(|link| link.registered).min()
     }
 
@@ -598,11 +601,27 @@ impl Upstream {
 
     pub(crate) fn link_up(&mut self, link: LinkIndex) {
         let (cluster_id, secret) = (self.config.cluster_id, self.config.secret);
-        self.links[link].greet(self.now_us, cluster_id, secret, self.lanes.worker, self.founding);
+        self.links[link].greet(
+            self.now_us,
+            cluster_id,
+            secret,
+            self.lanes.worker,
+            self.founding,
+            self.instance,
+        );
         self.mark_link(link);
     }
 
+    /// Forgets all connections without doubting any primary. No request is under way.
+    pub(crate) fn reset_links(&mut self) {
+        for link in &mut self.links {
+            *link = Link::new(link.node, std::mem::take(&mut link.addr));
+            link.is_awaited = true;
+        }
+    }
+
     pub(crate) fn link_down(&mut self, link: LinkIndex) {
+        self.links[link].is_awaited = false;
         if self.links[link].state != LinkState::Down {
             self.link_lost(link);
         }

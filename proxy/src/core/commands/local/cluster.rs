@@ -130,7 +130,8 @@ pub(super) fn speaks_tls(base: &Base, index: ClientIndex) -> bool {
 /// all of them are one endpoint.
 pub(super) fn cluster_node_id(base: &Base) -> String {
     let mut id = String::with_capacity(40);
-    for byte in base.config.cluster_id {
+    let instance = base.topology.instance(base.topology.own_instance());
+    for byte in instance.map_or(&base.config.cluster_id[..], |instance| &instance.uuid) {
         let _ = write!(id, "{byte:02x}");
     }
     id.push_str("00000000");

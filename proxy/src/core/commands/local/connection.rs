@@ -62,44 +62,56 @@ pub(super) fn auth(
 }
 
 /// HELLO [protover [AUTH username password] [SETNAME clientname]]
+#[derive(Default)]
+pub(crate) struct Hello<'a> {
+    protocol: Option<i64>,
+    /// User name and password.
+    pub(crate) login: Option<(&'a [u8], &'a [u8])>,
+    name: Option<&'a [u8]>,
+}
+
+impl<'a> Hello<'a> {
+    /// The error is the reply.
+    pub(crate) fn parse(request: &'a RawRequest) -> Result<Self, String> {
+        let mut hello = Self::default();
+        if request.len() > 1 {
+            match number::<i64>(request.arg(1)) {
+                Some(version @ 2..=3) => hello.protocol = Some(version),
+                Some(_) => return Err(respond::NOPROTO.to_owned()),
+                None => {
+                    return Err("ERR Protocol version is not an integer or out of range".to_owned());
+                }
+            }
+        }
+        let mut at = 2;
+        while at < request.len() {
+            let left = request.len() - at - 1;
+            if is_word(request.arg(at), "auth") && left >= 2 {
+                hello.login = Some((request.arg(at + 1), request.arg(at + 2)));
+                at += 3;
+            } else if is_word(request.arg(at), "setname") && left >= 1 {
+                check_label("Client names", request.arg(at + 1))?;
+                hello.name = Some(request.arg(at + 1));
+                at += 2;
+            } else {
+                let option = text::of(request.arg(at));
+                return Err(format!("ERR Syntax error in HELLO option '{option}'"));
+            }
+        }
+        Ok(hello)
+    }
+}
+
 pub(super) fn hello(
     core: &mut WorkerCore,
     index: ClientIndex,
     request: &RawRequest,
     out: &mut BytesMut,
 ) {
-    let mut protocol = None;
-    if request.len() > 1 {
-        match number::<i64>(request.arg(1)) {
-            Some(version @ 2..=3) => protocol = Some(version),
-            Some(_) => return encode::error(out, respond::NOPROTO),
-            None => {
-                return encode::error(
-                    out,
-                    "ERR Protocol version is not an integer or out of range",
-                );
-            }
-        }
-    }
-    let (mut name, mut login) = (None, None);
-    let mut at = 2;
-    while at < request.len() {
-        let left = request.len() - at - 1;
-        if is_word(request.arg(at), "auth") && left >= 2 {
-            login = Some((request.arg(at + 1), request.arg(at + 2)));
-            at += 3;
-        } else if is_word(request.arg(at), "setname") && left >= 1 {
-            if let Err(text) = check_label("Client names", request.arg(at + 1)) {
-                return encode::error(out, &text);
-            }
-            name = Some(request.arg(at + 1));
-            at += 2;
-        } else {
-            let option = text::of(request.arg(at));
-            let text = format!("ERR Syntax error in HELLO option '{option}'");
-            return encode::error(out, &text);
-        }
-    }
+    let Hello { protocol, login, name } = match Hello::parse(request) {
+        Ok(hello) => hello,
+        Err(text) => return encode::error(out, &text),
+    };
     if let Some((user, password)) = login
         && !core.users.authenticate(
             &mut core.base,

@@ -18,6 +18,7 @@ mod shard_info;
 mod slot_stats;
 
 pub(crate) use client::describe_client;
+pub(crate) use connection::Hello;
 pub(super) use persistence::{Checkpointing, schedule_save};
 pub(super) use pubsub::{pubsub_help, run_subscription};
 pub(super) use replication_wait::{ReplicationWait, wait_at_once};
