@@ -29,6 +29,8 @@ pub const LEADER_HINT: &str = "holdfast-leader";
 pub const INSTANCE_HEADER: &str = "holdfast-instance";
 /// In place of an instance's name: the answer has all instances.
 pub const INSTALLATION: &str = "*";
+/// In place of an instance's name: this and its id.
+pub const INSTANCE_ID_MARK: char = '#';
 
 /// Of one attempt at one sentinel. A sentinel answers in a few milliseconds; its leader needs one
 /// round of fsyncs for a change. A guess with much room.
@@ -165,6 +167,12 @@ impl SentinelClient {
     #[must_use]
     pub fn for_instance(&self, name: &str) -> Self {
         Self { scope: Scope(Some(name.into())), ..self.clone() }
+    }
+
+    /// Like [`Self::for_instance`], but no request reaches a later instance of the same name.
+    #[must_use]
+    pub fn for_instance_id(&self, id: InstanceId) -> Self {
+        self.for_instance(&format!("{INSTANCE_ID_MARK}{}", id.0))
     }
 
     /// The same client with the topology and status of the whole installation. Its changes are about `default`.
@@ -567,7 +575,7 @@ impl SentinelClient {
         &self,
         known: Option<v1::Topology>,
     ) -> watch::Receiver<Arc<v1::Topology>> {
-        self.watch(known, |heard, current| heard.rank() > current.rank())
+        self.watch(known, |heard, current| heard.rank() > current.rank(), false)
     }
 
     /// The same for a process whose data or ids belong to one [`Founding`](crate::topology::Founding).
@@ -575,28 +583,39 @@ impl SentinelClient {
         &self,
         known: Option<v1::Topology>,
     ) -> watch::Receiver<Arc<v1::Topology>> {
-        self.watch(known, v1::Topology::succeeds)
+        self.watch(known, v1::Topology::succeeds, false)
+    }
+
+    /// The same for a node: the whole installation, without users and passwords.
+    pub fn watch_as_node(&self, known: Option<v1::Topology>) -> watch::Receiver<Arc<v1::Topology>> {
+        self.watch(known, v1::Topology::succeeds, true)
     }
 
     fn watch(
         &self,
         known: Option<v1::Topology>,
         follows: Follows,
+        is_node: bool,
     ) -> watch::Receiver<Arc<v1::Topology>> {
         let (sender, receiver) = watch::channel(Arc::new(known.unwrap_or_default()));
         let client = self.clone();
-        tokio::spawn(async move { client.follow_topology(sender, follows).await });
+        tokio::spawn(async move { client.follow_topology(sender, follows, is_node).await });
         receiver
     }
 
-    async fn follow_topology(&self, sender: watch::Sender<Arc<v1::Topology>>, follows: Follows) {
+    async fn follow_topology(
+        &self,
+        sender: watch::Sender<Arc<v1::Topology>>,
+        follows: Follows,
+        is_node: bool,
+    ) {
         let mut backoff = BACKOFF_FIRST;
         for turn in 0_usize.. {
             let addrs = self.addrs();
             let Some(addr) = addrs.get(turn % addrs.len().max(1)).cloned() else { return };
             tokio::select! {
                 () = sender.closed() => return,
-                got_any = self.follow_one(&addr, &sender, follows) => {
+                got_any = self.follow_one(&addr, &sender, follows, is_node) => {
                     if got_any { backoff = BACKOFF_FIRST; }
                 }
             }
@@ -617,6 +636,7 @@ impl SentinelClient {
         addr: &str,
         sender: &watch::Sender<Arc<v1::Topology>>,
         follows: Follows,
+        is_node: bool,
     ) -> bool {
         let Ok(endpoint) = endpoint(addr) else { return false };
         let endpoint = endpoint
@@ -628,6 +648,7 @@ impl SentinelClient {
             cluster_id: self.shared.cluster_id.clone(),
             secret: self.shared.secret.clone(),
             from_version: sender.borrow().version,
+            is_node,
         };
         let mut stub = self.stub_on(channel);
         let opened = timeout(ATTEMPT_TIMEOUT, stub.watch_topology(request)).await;
