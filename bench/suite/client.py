@@ -23,12 +23,12 @@ def encode(words: Iterable[Word]) -> bytes:
 
 
 class Client:
-    def __init__(self, port: int, tls: bool = True) -> None:
+    def __init__(self, port: int, tls: bool = True, login: tuple[str, str] = ("default", PASSWORD)) -> None:
         plain = socket.create_connection(("127.0.0.1", port))
         plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.socket = TLS.wrap_socket(plain) if tls else plain
         self.input = self.socket.makefile("rb")
-        self.call("AUTH", PASSWORD)
+        self.call("AUTH", *login)
 
     def send(self, *words: Word) -> None:
         self.socket.sendall(encode(words))

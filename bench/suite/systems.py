@@ -2,6 +2,7 @@
 
 import abc
 import contextlib
+import copy
 import json
 import os
 import re
@@ -11,7 +12,8 @@ import subprocess
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any
+from typing import Any, Self
+from urllib.parse import urlsplit
 
 from .client import PASSWORD, Client, ReplyError, Word
 
@@ -45,7 +47,7 @@ class System(abc.ABC):
 
     def __init__(self, name: str, folder: Path, binary: str) -> None:
         self.name, self.folder, self.binary = name, folder, binary
-        self.port = free_port()
+        self.port, self.login = free_port(), ("default", PASSWORD)
         self.processes: list[subprocess.Popen[bytes]] = []
         folder.mkdir()
 
@@ -85,10 +87,13 @@ class System(abc.ABC):
 
     @property
     def uri(self) -> str:
-        return f"rediss://default:{PASSWORD}@127.0.0.1:{self.port}"
+        return f"rediss://{self.login[0]}:{self.login[1]}@127.0.0.1:{self.port}"
+
+    def connect(self) -> Client:
+        return Client(self.port, login=self.login)
 
     def call(self, *words: Word) -> Any:
-        with Client(self.port) as client:
+        with self.connect() as client:
             return client.call(*words)
 
     def begin_load(self, *words: Word | float) -> subprocess.Popen[bytes]:
@@ -113,8 +118,9 @@ class System(abc.ABC):
             generator.send_signal(signal.SIGINT)
             report.update(report_of(generator))
 
-    def cpu_seconds(self) -> float:
-        threads = (stat for pid in self.pids() for stat in Path(f"/proc/{pid}/task").glob("*/schedstat"))
+    def cpu_seconds(self, *pids: int) -> float:
+        """Of these processes, or else of all."""
+        threads = (stat for pid in pids or self.pids() for stat in Path(f"/proc/{pid}/task").glob("*/schedstat"))
         return sum(int(stat.read_text().split()[0]) for stat in threads) / 1e9
 
     def disk_bytes(self) -> int:
@@ -195,6 +201,13 @@ class Holdfast(System):
 
     def order(self, *words: Word | Path) -> bytes:
         return subprocess.check_output([self.program, "--cluster", self.data, "--json", *map(str, words)])
+
+    def create(self, name: str, *options: Word) -> Self:
+        """The same system, as the clients of a new instance see it."""
+        uri = urlsplit(json.loads(self.order("create", name, *options))["uris"][0])
+        instance = copy.copy(self)
+        instance.login = (str(uri.username), str(uri.password))
+        return instance
 
     def settle(self) -> None:
         self.order("status", "--wait", 300)
