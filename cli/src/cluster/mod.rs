@@ -80,9 +80,9 @@ pub struct ClusterArgs {
     /// The instance that the command is about [default: `default`; for `status` and `events`, all].
     #[arg(long, env = "HOLDFAST_INSTANCE", value_name = "NAME", global = true)]
     pub instance: Option<String>,
-    /// What that instance's backups are stored under, once it is [resolved](Self::resolve).
+    /// Set by [`Self::resolve`].
     #[arg(skip)]
-    pub(crate) instance_id: Option<String>,
+    pub(crate) resolved: Option<scope::Resolved>,
     /// Print JSON instead of tables.
     #[arg(long, global = true)]
     pub json: bool,
@@ -116,7 +116,12 @@ impl ClusterArgs {
 
     /// For requests about the instance, which see only its shards.
     pub fn access(&self) -> anyhow::Result<ClusterAccess> {
-        Ok(ClusterAccess::new(self.file()?)?.for_instance(self.instance_name()))
+        let access = ClusterAccess::new(self.file()?)?;
+        let client = match &self.resolved {
+            Some(resolved) => access.client.for_instance_id(resolved.id),
+            None => access.client.for_instance(self.instance_name()),
+        };
+        Ok(ClusterAccess { client, ..access })
     }
 
     /// For requests that must see the shards of all instances.
@@ -233,12 +238,6 @@ impl ClusterAccess {
             .with_connector(grpc::connector(&mtls, Role::Sentinel));
         let client = client.acting_for(&author());
         Ok(Self { client, uris: file.uris })
-    }
-
-    /// The same for requests about this instance instead of `default`.
-    #[must_use]
-    pub fn for_instance(self, name: &str) -> Self {
-        Self { client: self.client.for_instance(name), ..self }
     }
 
     /// The same with the topology, status and events of all instances.

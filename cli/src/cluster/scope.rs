@@ -2,7 +2,7 @@
 
 use super::ClusterArgs;
 use anyhow::{Context, ensure};
-use holdfast_proto::ids::ShardId;
+use holdfast_proto::ids::{InstanceId, ShardId};
 use holdfast_proto::instance::{DEFAULT_NAME, check_name};
 use holdfast_proto::v1::Topology;
 use holdfast_sentinel::reports::instances;
@@ -16,6 +16,14 @@ pub(crate) enum Scope {
     Shards,
     /// It takes none.
     Installation,
+}
+
+/// Which instance a name stood for when the command began. A later one of the same name is not touched.
+#[derive(Clone, Debug)]
+pub(crate) struct Resolved {
+    pub(crate) id: InstanceId,
+    /// What its backups are stored under.
+    pub(crate) backups_id: String,
 }
 
 impl ClusterArgs {
@@ -36,18 +44,21 @@ impl ClusterArgs {
     pub(crate) fn backups_id(&self) -> anyhow::Result<String> {
         match self.is_default() {
             true => Ok(self.file()?.cluster_id),
-            false => self.instance_id.clone().context("the instance's id is not known"),
+            false => Ok(self.resolved.clone().context("the instance is not resolved")?.backups_id),
         }
     }
 
     /// The same for an instance whose id is known.
-    pub(crate) fn about(&self, name: &str, id: String) -> Self {
-        Self { instance: Some(name.to_owned()), instance_id: Some(id), ..self.clone() }
+    pub(crate) fn about(&self, name: &str, resolved: Resolved) -> Self {
+        Self { instance: Some(name.to_owned()), resolved: Some(resolved), ..self.clone() }
     }
 
     /// The same for the instance whose view this is.
     pub(crate) fn about_view(&self, view: &Topology) -> Self {
-        self.about(view.own_name(), backups_id(view))
+        self.about(
+            view.own_name(),
+            Resolved { id: view.own_instance(), backups_id: backups_id(view) },
+        )
     }
 
     /// Makes sure that the instance exists, and learns its id. For `default` nobody is asked.

@@ -6,7 +6,7 @@
 use super::origin::{Origin, OriginArgs};
 use crate::backup::restore;
 use crate::client::Connection;
-use crate::cluster::scope::backups_id;
+use crate::cluster::scope::{Resolved, backups_id};
 use crate::cluster::uris::with_present_password;
 use crate::cluster::{ClusterArgs, present_spec};
 use crate::deployment::files::random_hex;
@@ -70,7 +70,6 @@ pub(crate) async fn run(args: &CreateArgs, installation: &ClusterArgs) -> anyhow
     let origin = Origin::find(&args.origin, installation, &access.topology().await?).await?;
     let password = random_hex::<16>();
     let request = args.request(origin.as_ref().map(|origin| &origin.spec), &password);
-    let cluster = installation.about(name, hex::encode(&request.uuid));
 
     let mut stop = StopSignal::new()?;
     let created = match access.client().create_instance(request.clone()).await {
@@ -78,18 +77,20 @@ pub(crate) async fn run(args: &CreateArgs, installation: &ClusterArgs) -> anyhow
         created => created,
     };
     let prepare = async {
-        created?;
+        let resolved = Resolved { id: created?, backups_id: hex::encode(&request.uuid) };
+        let cluster = installation.about(name, resolved);
         await_shards(&cluster).await?;
         await_proxies(&cluster, installation, &request.password).await;
-        let Some(origin) = &origin else { return Ok(None) };
-        fill(&cluster, origin, args.plan.is_some(), &password).await.map(Some)
+        let Some(origin) = &origin else { return Ok((cluster, None)) };
+        let loaded = fill(&cluster, origin, args.plan.is_some(), &password).await?;
+        Ok((cluster, Some(loaded)))
     };
     let prepared = tokio::select! {
         prepared = prepare => prepared,
         () = stop.wait() => Err(anyhow!("interrupted")),
     };
     match prepared {
-        Ok(loaded) => {
+        Ok((cluster, loaded)) => {
             if loaded.is_some() {
                 await_proxies(&cluster, installation, &password).await;
             }
@@ -196,10 +197,6 @@ async fn fill(
         let memory = memory_text(ClusterSettings::of(&own).maxmemory);
         format!("load {} into {memory} (--memory gives more)", state.name)
     })?;
-    ensure!(
-        backups_id(&access.topology().await?) == cluster.backups_id()?,
-        "it was deleted meanwhile, and another instance has its name"
-    );
     let mut settings = settings_like(&origin.spec, &own, has_plan);
     settings.insert(REQUIREPASS.to_owned(), password.to_owned());
     access.set_settings(settings).await?;
