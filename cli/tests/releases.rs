@@ -90,6 +90,14 @@ async fn a_killed_cluster_of_ea595525_opens_whole() {
         // A replica whose files did not load would have been made anew from the others.
         let topology = cluster.status().await.unwrap().topology.unwrap();
         assert_eq!((topology.shards.len(), topology.last_raft_id), (3, 9));
+        let listed = clusters::json(&data, &["list"]).await;
+        let [only] = &listed["instances"].as_array().unwrap()[..] else { panic!("{listed}") };
+        assert_eq!((&only["name"], &only["shards"]), (&json!("default"), &json!(3)));
+        assert_eq!(
+            only["id"],
+            hex::encode(&topology.cluster_id),
+            "its backups stay where they are"
+        );
     }
 }
 
