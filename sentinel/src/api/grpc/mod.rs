@@ -465,9 +465,11 @@ impl Api for Service {
         &self,
         request: Request<v1::ReportEventRequest>,
     ) -> Answer<v1::ReportEventReply> {
+        let scope = Scope::of(&request);
         let v1::ReportEventRequest { secret, node, shard, kind, text } = request.into_inner();
         self.check(&secret)?;
-        self.propose(Command::RecordEvent(RecordEvent { kind, shard, node, text })).await?;
+        let event = Command::RecordEvent(RecordEvent { kind, shard, node, text });
+        self.propose(event.of_instance(self.instance(&scope)?.id)).await?;
         Ok(Response::new(v1::ReportEventReply {}))
     }
 
