@@ -50,6 +50,11 @@ impl v1::Topology {
         if name == DEFAULT_NAME { Some(InstanceId::DEFAULT) } else { other() }
     }
 
+    /// `default` too.
+    pub fn name_of(&self, id: InstanceId) -> Option<&str> {
+        if id == InstanceId::DEFAULT { Some(DEFAULT_NAME) } else { Some(&self.instance(id)?.name) }
+    }
+
     /// Of an installation: all, `default` first.
     pub fn instance_ids(&self) -> impl Iterator<Item = InstanceId> {
         std::iter::once(InstanceId::DEFAULT).chain(self.instances.iter().map(v1::Instance::id))

@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 
 use holdfast_proto::acl;
+use holdfast_proto::ids::InstanceId;
+use holdfast_proto::instance::INSTANCES_MAX;
 use holdfast_proto::v1;
 use holdfast_proto::v1::access_change::Step;
 
@@ -33,7 +35,7 @@ impl Access {
     /// Whose token it is, if that is still good.
     pub fn operator(&self, token: &str, now_ms: u64) -> Option<&v1::Operator> {
         let hash = acl::hash(token.as_bytes());
-        let known = self.operators.iter().find(|operator| operator.token_sha256 == hash)?;
+        let known = self.operators.iter().find(|operator| token_hash(operator) == hash)?;
         (!is_over(known.expires_ms, now_ms)).then_some(known)
     }
 
@@ -148,15 +150,19 @@ impl Access {
         time_ms: u64,
         operator: &v1::Operator,
     ) -> Result<Note, Rejection> {
-        let v1::Operator { name, token_sha256, expires_ms, .. } = operator;
+        let v1::Operator { name, expires_ms, instances, .. } = operator;
         check_label(name)?;
-        check_hash(token_sha256)?;
+        if !instances.is_empty() && !operator.token_sha256.is_empty() {
+            return Err(invalid("a limited operator's token belongs into limited_token_sha256"));
+        }
+        check_hash(token_hash(operator))?;
         check_end(*expires_ms, time_ms)?;
         if operator.role() == v1::OperatorRole::Unspecified {
             return Err(invalid("an operator needs a role"));
         }
         if let Some(known) = self.operators.iter().find(|known| known.name == *name) {
-            let same = known.token_sha256 == *token_sha256 && known.role == operator.role;
+            let same = token_hash(known) == token_hash(operator)
+                && (known.role, &known.instances) == (operator.role, instances);
             return match same {
                 true => Ok(None),
                 false => Err(invalid(format!("there is an operator '{name}' already"))),
@@ -166,7 +172,11 @@ impl Access {
             return Err(Rejection::TooMany("operators", OPERATORS_MAX));
         }
         let role = role_name(operator.role());
-        let text = format!("operator {name} created: {role}{}", until(*expires_ms));
+        let limit = match instances.len() {
+            0 => String::new(),
+            count => format!(" of {count} instance(s)"),
+        };
+        let text = format!("operator {name} created: {role}{limit}{}", until(*expires_ms));
         self.operators.push(v1::Operator { created_ms: time_ms, ..operator.clone() });
         Ok(Some(("operators", text)))
     }
@@ -291,6 +301,63 @@ impl Access {
                 spec.users.insert(user.clone(), rules.describe());
             }
         }
+    }
+}
+
+/// A new operator, limited to the instances of these names; without any it stays as it is. The error is for people.
+pub fn limited(
+    mut operator: v1::Operator,
+    installation: &v1::Topology,
+    names: &[String],
+) -> Result<v1::Operator, String> {
+    let id = |name: &String| {
+        let id = installation.instance_named(name).map(|id| id.0);
+        id.ok_or_else(|| format!("there is no instance '{name}'"))
+    };
+    operator.instances =
+        names.iter().map(id).collect::<Result<BTreeSet<_>, _>>()?.into_iter().collect();
+    if !operator.instances.is_empty() {
+        operator.limited_token_sha256 = std::mem::take(&mut operator.token_sha256);
+    }
+    Ok(operator)
+}
+
+/// The names of the instances that an operator is limited to, without deleted ones. `None`: it has no limit.
+pub fn limit_of<'a>(
+    operator: &v1::Operator,
+    installation: &'a v1::Topology,
+) -> Option<Vec<&'a str>> {
+    let name = |id: &u32| installation.name_of(InstanceId(*id));
+    (!operator.instances.is_empty()).then(|| operator.instances.iter().filter_map(name).collect())
+}
+
+fn token_hash(operator: &v1::Operator) -> &str {
+    if operator.instances.is_empty() {
+        &operator.token_sha256
+    } else {
+        &operator.limited_token_sha256
+    }
+}
+
+/// Refuses a limit that would take in an instance that is created later.
+pub(super) fn check_limit(
+    topology: &v1::Topology,
+    change: &v1::AccessChange,
+) -> Result<(), Rejection> {
+    let Some(Step::CreateOperator(v1::Operator { instances, .. })) = &change.step else {
+        return Ok(());
+    };
+    match instances.iter().max() {
+        None => Ok(()),
+        // Only the creation of an instance makes sure that all sentinels would store the limit.
+        Some(_) if topology.last_instance_id == 0 => Err(invalid(
+            "an operator can be limited to instances once there is another than `default`",
+        )),
+        Some(id) if *id > topology.last_instance_id => Err(Rejection::UnknownInstance),
+        Some(_) if instances.len() > INSTANCES_MAX + 1 => {
+            Err(Rejection::TooMany("instances", INSTANCES_MAX))
+        }
+        Some(_) => Ok(()),
     }
 }
 
@@ -493,6 +560,61 @@ pub(super) mod tests {
         assert!(last.text.contains("viewer until 1970-01-02 00:00:00 UTC"), "{}", last.text);
         change(&mut state, 6, Step::DeleteOperator("ann".to_owned())).unwrap();
         assert!(state.access().operator("token", 10).is_none());
+    }
+
+    /// Has `default` and `shop`, with the id 2.
+    fn installation() -> v1::Topology {
+        let instances = vec![v1::Instance { id: 2, name: "shop".to_owned(), ..Default::default() }];
+        v1::Topology { instances, last_instance_id: 2, ..Default::default() }
+    }
+
+    fn ann_of(names: &[&str]) -> Result<v1::Operator, String> {
+        let ann = v1::Operator {
+            name: "ann".to_owned(),
+            role: v1::OperatorRole::Viewer.into(),
+            token_sha256: acl::hash(b"token"),
+            ..Default::default()
+        };
+        let names: Vec<_> = names.iter().map(|name| (*name).to_owned()).collect();
+        limited(ann, &installation(), &names)
+    }
+
+    #[test]
+    fn a_build_that_drops_the_limit_does_not_know_the_token() {
+        let (mut state, ann) = (cluster(""), ann_of(&["shop", "default", "shop"]).unwrap());
+        change(&mut state, 5, Step::CreateOperator(ann.clone())).unwrap();
+        assert_eq!(state.access().operator("token", 10).unwrap().instances, [0, 2]);
+        for other in [ann_of(&[]), ann_of(&["shop"])] {
+            assert!(change(&mut state, 5, Step::CreateOperator(other.unwrap())).is_err());
+        }
+        let dropped =
+            v1::Operator { instances: Vec::new(), limited_token_sha256: String::new(), ..ann };
+        assert!(change(&mut cluster(""), 5, Step::CreateOperator(dropped.clone())).is_err());
+        assert!(
+            Access { operators: vec![dropped], ..Default::default() }
+                .operator("token", 10)
+                .is_none()
+        );
+        let unsafely = v1::Operator { instances: vec![2], ..ann_of(&[]).unwrap() };
+        assert!(change(&mut cluster(""), 5, Step::CreateOperator(unsafely)).is_err());
+    }
+
+    #[test]
+    fn a_limit_takes_in_no_later_instance() {
+        assert!(ann_of(&["blog"]).unwrap_err().contains("no instance 'blog'"));
+        let is_taken = |last_instance_id, instances: &[u32]| {
+            let ann = v1::Operator { instances: instances.to_vec(), ..Default::default() };
+            let change = v1::AccessChange { step: Some(Step::CreateOperator(ann)) };
+            check_limit(&v1::Topology { last_instance_id, ..Default::default() }, &change).is_ok()
+        };
+        assert!(is_taken(0, &[]) && is_taken(2, &[0, 2]));
+        assert!(!is_taken(0, &[0]) && !is_taken(2, &[3]));
+
+        let (ann, mut later) = (ann_of(&["shop"]).unwrap(), installation());
+        assert_eq!(limit_of(&ann, &later), Some(vec!["shop"]));
+        later.instances[0].id = 3;
+        assert_eq!(limit_of(&ann, &later), Some(Vec::new()));
+        assert_eq!(limit_of(&ann_of(&[]).unwrap(), &later), None);
     }
 
     #[test]

@@ -30,7 +30,7 @@ const RULES_MAX: usize = 400_000;
 const RULES_PER_SELECTOR: usize = 16;
 /// Nodes, and proxies; far beyond the clusters that this is made for.
 pub(super) const MACHINES_MAX: usize = 1024;
-/// Operators, and named passwords; each takes less than 512 bytes.
+/// Operators, and named passwords; each takes less than 512 bytes, besides an operator's instances.
 pub(super) const OPERATORS_MAX: usize = 256;
 pub(super) const CREDENTIALS_MAX: usize = 2048;
 /// Of the name of a user with credentials: each of them repeats it.
@@ -45,7 +45,7 @@ pub(super) const NAME_LEN_MAX: usize = 300;
 const _: () = {
     let events = EVENTS_MAX * (2 * EVENT_LEN_MAX);
     let machines = MACHINES_MAX * (16 * NAME_LEN_MAX + 8 * PROXY_WORKERS_MAX as usize);
-    let access = (OPERATORS_MAX + CREDENTIALS_MAX) * 512;
+    let access = (OPERATORS_MAX + CREDENTIALS_MAX) * 512 + OPERATORS_MAX * INSTANCES_MAX * 5;
     let specs = SPEC_LEN_MAX + INSTANCES_MAX * INSTANCE_SPEC_LEN_MAX;
     assert!(specs + events + machines + access < MESSAGE_LEN_BYTES_MAX);
 };

@@ -130,6 +130,7 @@ impl Metadata {
     pub fn check_users(&self, command: &Command) -> Result<(), Rejection> {
         let may_lock_out = if let Command::ChangeAccess(change) = command {
             self.access.check(change)?;
+            self.topology().map_or(Ok(()), |it| super::access::check_limit(it, change))?;
             let spec = self.topology().and_then(|topology| topology.spec.as_ref());
             spec.map_or(Ok(()), |spec| super::access::check_room(spec, change))?;
             false
