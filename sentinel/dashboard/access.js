@@ -1,6 +1,6 @@
 // Who gets in: clients by users and their passwords, operators by tokens.
 import { html } from '/preact.js';
-import { call, may, useAnswer } from '/data.js';
+import { call, hasInstances, may, useAnswer } from '/data.js';
 import { Badge, Loaded, Rows, Secret, Section, Time, ask } from '/parts.js';
 
 const ROLES = [
@@ -132,12 +132,14 @@ function Operators({ cluster }) {
     fields: [
       { name: 'name', label: 'Name', help: 'The events name it beside what it did' },
       { name: 'role', label: 'Role', value: 'viewer', options: ROLES },
+      hasInstances(cluster.me) && { name: 'instances', label: 'Only these instances', required: false, help: 'Separated by spaces or commas. Empty: all, and the nodes and operators too.' },
       { name: 'hours', label: 'Valid for', value: 24 * 90, options: SPANS },
-    ],
+    ].filter(Boolean),
     action: 'Create',
     once: true,
     run: async (values) => {
-      const made = await call('POST', 'operators', { name: name(values.name), role: values.role, hours: Number(values.hours) });
+      const instances = values.instances?.split(/[\s,;]+/).filter(Boolean);
+      const made = await call('POST', 'operators', { name: name(values.name), role: values.role, hours: Number(values.hours), instances });
       answer.again();
       return html`
         <p>This is shown once: nobody can read it later.</p>
@@ -157,11 +159,11 @@ function Operators({ cluster }) {
   });
   const changes = may(cluster.me, 'cluster-admin');
   return html`
-    <${Section} title="Operators" aside=${changes && html`<button onClick=${create}>New operator …</button>`}>
+    <${Section} title=${hasInstances(cluster.me) ? 'Operators of the installation' : 'Operators'} aside=${changes && html`<button onClick=${create}>New operator …</button>`}>
       <${Loaded} answer=${answer}>${(operators) => html`
         <${Rows} rows=${operators} id=${(operator) => operator.name} columns=${[
           ['Name', (operator) => html`<b>${operator.name}</b>`, 'wide'],
-          ['Role', (operator) => operator.role, 'value'],
+          ['Role', ({ role, instances }) => (instances ? `${role} of ${instances.join(', ') || 'deleted instances'}` : role), 'value'],
           ['Expires', (operator) => (operator.expired ? html`<${Badge} kind="warn">expired<//>` : until(operator)), 'value time'],
           ['', (operator) => changes && html`<button aria-label="Delete ${operator.name}" onClick=${() => remove(operator)}>Delete</button>`, 'actions'],
         ]} />`}<//>
@@ -220,7 +222,7 @@ function Accounts({ cluster, connection, credentials }) {
     <${Users} answer=${users} changed=${changed} />
     <${Groups} answer=${groups} changed=${changed} />
     <${Credentials} cluster=${cluster} answer=${credentials} users=${users.value ?? []} changed=${changed} />
-    <${Operators} cluster=${cluster} />`;
+    ${!cluster.me.limited && html`<${Operators} cluster=${cluster} />`}`;
 }
 
 function Sections({ cluster }) {

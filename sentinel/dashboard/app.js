@@ -1,6 +1,6 @@
 // The frame: who is signed in, which page is open, how old the data are.
 import { html, render, useEffect, useState } from '/preact.js';
-import { call, endSession, useCluster } from '/data.js';
+import { INSTANCE, call, endSession, hasInstances, mayAll, useCluster } from '/data.js';
 import { Dialog, span } from '/parts.js';
 import { Overview } from '/overview.js';
 import { Topology } from '/topology.js';
@@ -12,6 +12,7 @@ import { Settings, SlowLog } from '/lists.js';
 import { Backups } from '/backups.js';
 import { BigKeys } from '/keys.js';
 import { Access } from '/access.js';
+import { Instances, Switcher } from '/instances.js';
 
 const PAGES = [
   ['', 'Overview', Overview],
@@ -23,6 +24,8 @@ const PAGES = [
   ['access', 'Access', Access],
   ['settings', 'Settings', Settings],
 ];
+// About all instances, so it stands apart from the others.
+const INSTANCES = ['instances', 'Instances', Instances];
 
 // Dark or light, as the system says until somebody chooses.
 const themes = ['', 'light', 'dark'];
@@ -44,7 +47,7 @@ function useTheme() {
 }
 
 function usePage() {
-  const read = () => PAGES.find(([path]) => `#/${path}` === location.hash) ?? PAGES[0];
+  const read = () => [...PAGES, INSTANCES].find(([path]) => `#/${path}` === location.hash) ?? PAGES[0];
   const [page, setPage] = useState(read);
   useEffect(() => {
     const changed = () => {
@@ -102,12 +105,13 @@ function Stale({ cluster }) {
   return html`
     <div class="notice bad" role="alert">
       <p>Nothing new for ${span(Date.now() - cluster.heard)}: ${cluster.trouble}. This page shows what was known then.</p>
-      ${others.length > 0 && html`<p>Try another sentinel:${others.map((url) => html` <a href="${url.replace(/\/$/, '')}/${location.hash}">${url}</a>`)}</p>`}
+      ${others.length > 0 && html`<p>Try another sentinel:${others.map((url) => html` <a href="${url.replace(/\/$/, '')}/${location.search}${location.hash}">${url}</a>`)}</p>`}
     </div>`;
 }
 
 function Freshness({ cluster }) {
   if (cluster.stale) return html`<${Stale} cluster=${cluster} />`;
+  if (cluster.missing) return html`<p class="notice warn" role="alert">There is no instance “${INSTANCE}”${cluster.me.limited ? ' that you may use' : ''}.</p>`;
   if (cluster.status.sentinel_leader) return null;
   const served = cluster.status.condition === 'down' ? 'Not all data can be reached.' : 'Clients are served.';
   return html`<p class="notice warn" role="alert">The sentinels have no leader: this is what one of them sees alone, and nothing can be changed now. ${served}</p>`;
@@ -130,7 +134,9 @@ function useSignOut(cluster) {
 
 function App() {
   const cluster = useCluster();
-  const [path, title, Page] = usePage();
+  const opened = usePage();
+  const [path, name, Page] = cluster.missing ? INSTANCES : opened;
+  const title = INSTANCE === 'default' || path === 'instances' ? name : `${name} – ${INSTANCE}`;
   const [theme, nextTheme] = useTheme();
   const signOut = useSignOut(cluster);
   const condition = cluster.stale ? 'unknown' : cluster.status?.condition;
@@ -138,13 +144,16 @@ function App() {
     document.title = condition && condition !== 'healthy' ? `${condition}: ${title} – Holdfast` : `${title} – Holdfast`;
   }, [title, condition]);
   if (cluster.me === false) return html`<${SignIn} done=${cluster.signedIn} />`;
-  if (!cluster.status) return html`<main class="sign-in"><p class=${cluster.trouble ? 'notice bad' : 'quiet'}>${cluster.trouble || '…'}</p></main>`;
+  if (!cluster.status && !cluster.missing) return html`<main class="sign-in"><p class=${cluster.trouble ? 'notice bad' : 'quiet'}>${cluster.trouble || '…'}</p></main>`;
+  const link = (to, text, more) => html`<li><a href="#/${to}" aria-current=${to === path ? 'page' : undefined} ...${more}>${text}</a></li>`;
+  const hasSeveral = hasInstances(cluster.me);
   return html`
     <nav aria-label="Pages"><div>
       <a class="brand" href="#/"><img src="/icon.svg" alt="" width="24" height="24" />Holdfast</a>
+      ${hasSeveral && html`<ul class="instances">${link('instances', 'Instances')}<li><${Switcher} cluster=${cluster} /></li></ul>`}
       <ul>
-        ${PAGES.map(([to, name], at) => html`
-          <li><a href="#/${to}" aria-current=${to === path ? 'page' : undefined} title="Key ${at + 1}">${name}${to === '' && html`<span class="dot ${condition}"></span>`}</a></li>`)}
+        ${!cluster.missing && PAGES.map(([to, text], at) => link(to, html`${text}${to === '' && html`<span class="dot ${condition}"></span>`}`, { title: `Key ${at + 1}` }))}
+        ${!hasSeveral && mayAll(cluster.me, 'cluster-admin') && link('instances', 'Add an instance', { class: 'quiet' })}
       </ul>
       <div class="self">
         <span title="Your role: ${cluster.me.role}">${cluster.me.name}</span>
@@ -156,7 +165,7 @@ function App() {
       ${signOut.error && html`<p class="notice bad" role="alert">You are still signed in: ${signOut.error}. Try again, or delete this site’s cookies.</p>`}
       <${Freshness} cluster=${cluster} />
       <${Page} cluster=${cluster} />
-      <footer class="quiet">Cluster ${cluster.status.cluster_id.slice(0, 8)}, Holdfast ${cluster.me.version}</footer>
+      <footer class="quiet">${cluster.status && `Cluster ${cluster.status.cluster_id.slice(0, 8)}, `}Holdfast ${cluster.me.version}</footer>
     </main>
     <${Dialog} />`;
 }

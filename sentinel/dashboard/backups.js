@@ -1,7 +1,7 @@
 // @ts-check
 // The backups in the store, and their schedule.
 import { html } from './preact.js';
-import { call, may, useAnswer } from './data.js';
+import { address, call, may, useAnswer } from './data.js';
 import { Badge, Loaded, Rows, Section, Time, ask, bytes, number, orForce } from './parts.js';
 import { Restorable, restoreBackup } from './restore.js';
 
@@ -98,7 +98,7 @@ export function Backups({ cluster }) {
   });
   const actions = (/** @type {Backup} */ { id, state }) => changes && html`
     ${state === 'complete' && html`
-      <a class="button" download href="/api/v1/backups/${encodeURIComponent(id)}/rdb" aria-label="Download ${id}" title="One unencrypted RDB file">Download</a>
+      <a class="button" download href=${address(`backups/${encodeURIComponent(id)}/rdb`)} aria-label="Download ${id}" title="One unencrypted RDB file">Download</a>
       <button aria-label="Restore ${id}" onClick=${() => restoreBackup(cluster, id)}>Restore</button>`}
     ${['complete', 'damaged'].includes(state) && html`<button aria-label="Delete ${id}" onClick=${() => remove(id)}>Delete</button>`}`;
   /** @type {[string, (backup: Backup) => unknown, string][]} */

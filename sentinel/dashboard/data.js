@@ -13,6 +13,18 @@ const CHANGE_TIMEOUT_MS = 60_000;
 const STALE_MS = 5000;
 const NO_ANSWER = 'this sentinel does not answer';
 
+// The instance that all pages are about. Another one is another address, so the browser loads it anew and nothing of this one stays.
+const CHOSEN = new URLSearchParams(location.search).get('instance');
+export const INSTANCE = CHOSEN ?? 'default';
+export const pageOf = (instance, hash = '#/') => `/${instance === 'default' ? '' : `?${new URLSearchParams({ instance })}`}${hash}`;
+
+// The API's address for a path, which is about `INSTANCE` unless it names another.
+export function address(path) {
+  const url = new URL('/api/v1/' + path, location.origin);
+  if (CHOSEN !== null && !url.searchParams.has('instance')) url.searchParams.set('instance', CHOSEN);
+  return url.href;
+}
+
 export class Refused extends Error {
   constructor(status, text) {
     super(text);
@@ -29,7 +41,7 @@ export async function call(method, path, body, timeoutMs = method === 'GET' ? RE
   }
   let answer, text;
   try {
-    answer = await fetch('/api/v1/' + path, options);
+    answer = await fetch(address(path), options);
     text = await answer.text();
   } catch {
     const isChange = method !== 'GET' && path !== 'session';
@@ -45,12 +57,17 @@ export const get = (path) => call('GET', path);
 
 const ROLES = ['viewer', 'connector', 'dba-operator', 'cluster-admin'];
 export const may = (me, role) => ROLES.indexOf(me?.role) >= ROLES.indexOf(role);
+// The same for what is the installation's: nodes, operators, and which instances there are.
+export const mayAll = (me, role) => may(me, role) && !me.limited;
+// Whether the pages speak of instances at all.
+export const hasInstances = (me) => me.limited || me.instances.length > 1;
+const idOfInstance = (me) => me.instances.find(({ name }) => name === INSTANCE)?.id;
 
 // `{ me, status, points, events, heard, stale, trouble }`: `heard` is when the last whole answer came, by this machine's
 // clock. What is known stays when none comes any more, and is then `stale`. `me` is null until it is known who asks, and
-// false if nobody.
+// false if nobody. `missing`: there is no such instance, or not for this operator.
 export function useCluster() {
-  const [state, setState] = useState({ me: null, status: null, points: [], events: [], heard: 0, stale: false, trouble: '' });
+  const [state, setState] = useState({ me: null, status: null, points: [], events: [], heard: 0, stale: false, trouble: '', missing: false });
   const known = useRef(state);
   const change = (news) => setState((known.current = { ...known.current, ...news }));
   // Looks are numbered, so that a late answer does not undo a newer one or a sign-out.
@@ -62,10 +79,19 @@ export function useCluster() {
     setTimeout(() => isNews() && change({ stale: true, trouble: known.current.trouble || NO_ANSWER }), STALE_MS);
     const { me, points, events } = known.current;
     try {
+      const who = await get('me');
+      if (!isNews()) return;
+      if (idOfInstance(who) === undefined) {
+        looks.settled = number;
+        if (CHOSEN === null && who.instances.length) location.replace(pageOf(who.instances[0].name, location.hash));
+        else change({ me: who, missing: true, status: null, points: [], events: [], stale: false, trouble: '' });
+        return;
+      }
+      // The name has passed to a new instance.
+      if (known.current.status && me && idOfInstance(me) !== idOfInstance(who)) return location.reload();
       const newestPoint = points.at(-1)?.time_ms ?? 0;
       const newestEvent = events.at(-1)?.id ?? 0;
-      const [who, status, figures, news] = await Promise.all([
-        me || get('me'),
+      const [status, figures, news] = await Promise.all([
         get('status'),
         get('figures?after=' + newestPoint),
         // A failover's entry is completed later, when the proxies have told what they saw.
@@ -77,6 +103,7 @@ export function useCluster() {
       const renewed = new Set(news.map((event) => event.id));
       change({
         me: who,
+        missing: false,
         status,
         points: [...points, ...figures.points].filter((point) => point.time_ms >= oldest),
         events: [...events.filter((event) => !renewed.has(event.id)), ...news].slice(-EVENTS_MAX),
@@ -93,7 +120,7 @@ export function useCluster() {
 
   const signedOut = () => {
     looks.settled = looks.begun;
-    change({ me: false, status: null, stale: false, trouble: '' });
+    change({ me: false, missing: false, status: null, points: [], events: [], stale: false, trouble: '' });
   };
 
   useEffect(() => {
@@ -125,7 +152,7 @@ export const endSession = () => call('DELETE', 'session', undefined, STALE_MS);
 async function signInByAddress() {
   const token = location.hash.match(/^#([0-9a-f]{64})$/)?.[1];
   if (!token) return;
-  history.replaceState(null, '', '/#/');
+  history.replaceState(null, '', `/${location.search}#/`);
   await call('POST', 'session', { token }, STALE_MS).catch(() => {});
 }
 

@@ -1,6 +1,6 @@
 // Slow log and settings.
 import { html, useState } from '/preact.js';
-import { call, may, useAnswer } from '/data.js';
+import { INSTANCE, call, hasInstances, may, useAnswer } from '/data.js';
 import { Loaded, Rows, Section, Time, ask, milliseconds, orForce } from '/parts.js';
 
 export function SlowLog({ cluster }) {
@@ -34,7 +34,7 @@ export function Settings({ cluster }) {
   const shown = ({ name, value }) => (name === 'backup-schedule' ? value || 'off' : value);
   const change = ({ name, value, values, default: initial }) => ask({
     title: name,
-    text: 'It applies to the whole cluster, at once.',
+    text: `It applies to ${hasInstances(cluster.me) ? `the instance ${INSTANCE}` : 'the whole cluster'}, at once.`,
     fields: [{ name: 'value', label: 'Value', value: shown({ name, value }), required: false, options: values.length ? values.map((word) => [word, word]) : undefined, help: `Default: ${initial || '(empty)'}` }],
     action: 'Change',
     run: ({ value }) => orForce(name, async (query) => {

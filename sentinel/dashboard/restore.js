@@ -1,12 +1,12 @@
 // @ts-check
 // Finds the moment to go back to, and writes the command line that restores it.
 import { html } from './preact.js';
-import { call, may } from './data.js';
+import { INSTANCE, call, hasInstances, may } from './data.js';
 import { Secret, Section, Time, ask, localTime } from './parts.js';
 
 /**
  * @typedef {object} Cluster
- * @property {{ role: string }} me
+ * @property {{ role: string, limited: boolean, instances: { name: string, id: string }[] }} me
  * @property {{ cluster_id: string, time_ms: number, log_until_ms: number | null }} status
  */
 /** @typedef {{ entry: string, time_ms: number, database: number, command: string, user: string | null }} Logged */
@@ -23,10 +23,13 @@ const SEARCH_TIMEOUT_MS = 600_000;
  * @param {{ title: string, text?: unknown, fields?: object[], state: (values: Values) => string }} what
  *   `state` gives the arguments of `holdfast restore` that say what is restored.
  */
-function question({ status }, { title, text, fields = [], state }) {
+function question({ me, status }, { title, text, fields = [], state }) {
+  const id = me.instances.find(({ name }) => name === INSTANCE)?.id;
   const targets = [
-    [`--replace ${status.cluster_id.slice(0, 8)}`, 'This cluster, replacing all its data (backed up first)'],
-    [`--cluster NEW-CLUSTER --from STORE-URL --key-file backup.key --of ${status.cluster_id}`, 'Another, empty cluster'],
+    INSTANCE === 'default'
+      ? [`--replace ${status.cluster_id.slice(0, 8)}`, `${hasInstances(me) ? 'The instance default' : 'This cluster'}, replacing all its data (backed up first)`]
+      : [`--instance ${INSTANCE} --replace ${INSTANCE}`, `The instance ${INSTANCE}, replacing all its data (backed up first)`],
+    [`--cluster NEW-CLUSTER --from STORE-URL --key-file backup.key --of ${id}`, 'Another, empty cluster'],
   ];
   return {
     title,

@@ -1,6 +1,6 @@
 // What runs where: zones, their nodes, and on each node its replicas of shards.
 import { html } from '/preact.js';
-import { call, may } from '/data.js';
+import { INSTANCE, call, may, mayAll } from '/data.js';
 import { Badge, Meter, Rows, Section, ask, bytes, number, orForce, rehearse, span } from '/parts.js';
 
 const SILENT_MS = 5000;
@@ -74,8 +74,9 @@ function Plan({ cluster }) {
       { name: 'replicas', label: 'Replicas of each shard', options: [['', `As the plan has it, or as it is (${replicas})`], ...choices(1, 2, 3, 5)], help: 'The primary is one of them.' },
       { name: 'memory', label: 'Memory for data', required: false, help: 'Such as 512mb or 8gb. Empty: as the plan has it, or as it is.' },
       { name: 'count', label: 'Databases', type: 'number', min: 1, required: false, help: 'Empty: likewise.' },
-      { name: 'persistence', label: 'Persistence', value: persistence, options: choices('none', 'rdb', 'aof-everysec', 'aof-always') },
-    ],
+      // All instances have that of `default`.
+      INSTANCE === 'default' && !cluster.me.limited && { name: 'persistence', label: 'Persistence', value: persistence, options: choices('none', 'rdb', 'aof-everysec', 'aof-always') },
+    ].filter(Boolean),
     action: 'Preview',
     run: ({ name, replicas, memory, count, persistence }) => rehearse(cluster, 'Change the plan', 'POST', 'plan', { name, replicas: Number(replicas), databases: Math.min(Number(count), 2 ** 32 - 1), memory: memory.trim() || null, persistence }),
   });
@@ -117,10 +118,10 @@ function Node({ cluster, node }) {
         <${Badge} kind=${kind}>${health}<//>
         ${DUTY[node.duty] && html`<${Badge} kind="warn">${node.duty === 'drained' && !node.spare ? 'draining' : DUTY[node.duty]}<//>`}
         ${!up && node.last_seen_ms_ago != null && html`<span class="quiet">seen ${span(node.last_seen_ms_ago)} ago</span>`}
-        ${up && may(cluster.me, 'cluster-admin') && (node.duty === 'serves'
+        ${up && mayAll(cluster.me, 'cluster-admin') && (node.duty === 'serves'
           ? html`<button onClick=${() => drain(cluster, node)} aria-label="Drain ${node.name}">Drain …</button>`
           : html`<button onClick=${() => resume(cluster, node)} aria-label="Resume ${node.name}">Resume …</button>`)}
-        ${(!up || isDrained) && may(cluster.me, 'cluster-admin') && html`<button class="danger" onClick=${() => remove(cluster, node)} aria-label="Remove ${node.name}">Remove …</button>`}
+        ${(!up || isDrained) && mayAll(cluster.me, 'cluster-admin') && html`<button class="danger" onClick=${() => remove(cluster, node)} aria-label="Remove ${node.name}">Remove …</button>`}
       </header>
       ${node.memory > 0 && html`
         <p class="quiet">
@@ -129,7 +130,7 @@ function Node({ cluster, node }) {
         </p>`}
       ${node.clock_ahead_ms !== 0 && html`<p class="notice warn">Its clock is ${span(Math.abs(node.clock_ahead_ms))} ${node.clock_ahead_ms > 0 ? 'ahead' : 'behind'}.</p>`}
       <ul>${copies.map(([shard, replica]) => html`<${Copy} key=${shard.id} cluster=${cluster} shard=${shard} replica=${replica} up=${up} />`)}</ul>
-      ${!copies.length && html`<p class="quiet">No replicas: ${isDrained ? 'it can be removed' : 'it is a spare'}.</p>`}
+      ${!copies.length && html`<p class="quiet">${node.spare ? `No replicas: ${isDrained ? 'it can be removed' : 'it is a spare'}.` : 'It has only replicas of other instances.'}</p>`}
     </article>`;
 }
 

@@ -1,4 +1,4 @@
-//! The last minutes of the whole cluster in figures: what the dashboard draws as soon as it is opened.
+//! The last minutes of each instance in figures: what the dashboard draws as soon as it is opened.
 //!
 //! The figures come from the pages that every process has for Prometheus. They are counts since the process began, so
 //! a rate is the difference to the page before, of the same process.
@@ -6,6 +6,8 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use holdfast_proto::ids::{InstanceId, ShardId};
+use holdfast_proto::v1::Topology;
 use serde::Serialize;
 
 /// How far back it goes.
@@ -17,7 +19,7 @@ const INTERVAL_AT_REST: Duration = Duration::from_secs(10);
 /// A process that gave no page for longer begins anew: nobody knows when it did what it counted.
 const GAP_MAX: Duration = Duration::from_secs(15);
 
-/// The cluster at one moment; what nobody told is not there.
+/// An instance at one moment; what nobody told is not there.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub(super) struct Point {
     pub time_ms: u64,
@@ -41,15 +43,18 @@ pub(super) struct Point {
     pub held: Option<f64>,
 }
 
-/// What one page says.
+/// What one page says, by instance.
+type Page = BTreeMap<InstanceId, Figures>;
+
+/// What one page says of one instance.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Figures {
     /// By name, of all labels together.
     sums: BTreeMap<&'static str, f64>,
     /// By shard.
     shards: BTreeMap<u32, ShardFigures>,
-    /// Commands that took no longer than this, in seconds: all since the process began.
-    latency: Vec<(f64, f64)>,
+    /// Commands that took no longer than the key, which is the bits of seconds: all since the process began.
+    latency: BTreeMap<u64, f64>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -80,15 +85,23 @@ pub(super) enum Source {
 /// See the module.
 #[derive(Debug, Default)]
 pub(super) struct History {
-    points: VecDeque<Point>,
-    last: BTreeMap<Source, (Duration, Figures)>,
+    /// When the pages were read, oldest first, and the number of each reading.
+    readings: VecDeque<(u64, u64)>,
+    /// Each point with the number of the reading from which on it holds, and without its time. An idle instance has one.
+    changes: BTreeMap<InstanceId, VecDeque<(u64, Point)>>,
+    last: BTreeMap<Source, (Duration, Page)>,
     watched_until: Duration,
 }
 
 impl History {
-    /// Those after a moment, oldest first.
-    pub(super) fn after(&self, time_ms: u64) -> impl Iterator<Item = &Point> {
-        self.points.iter().filter(move |point| point.time_ms > time_ms)
+    /// An instance's points after a moment, oldest first.
+    pub(super) fn after(&self, instance: InstanceId, after_ms: u64) -> impl Iterator<Item = Point> {
+        let changes = self.changes.get(&instance);
+        let readings = self.readings.iter().filter(move |(time_ms, _)| *time_ms > after_ms);
+        readings.filter_map(move |&(time_ms, number)| {
+            let at = changes?.partition_point(|(from, _)| *from <= number).checked_sub(1)?;
+            Some(Point { time_ms, ..changes?[at].1 })
+        })
     }
 
     /// Somebody looks at the points.
@@ -98,77 +111,125 @@ impl History {
 
     /// Asked each [`INTERVAL`]. To read the pages so often is a seventh of what an idle cluster does.
     pub(super) fn wants_pages(&self, now: Duration, unix_ms: u64) -> bool {
-        let is_idle = |point: &&Point| point.commands == Some(0.0) && point.held <= Some(0.0);
-        let Some(last) = self.points.back().filter(is_idle) else { return true };
+        let is_idle =
+            |(_, point): &(u64, Point)| point.commands == Some(0.0) && point.held <= Some(0.0);
+        let are_idle = self.changes.values().filter_map(VecDeque::back).all(is_idle);
+        let Some((last_ms, _)) = self.readings.back().filter(|_| are_idle) else { return true };
         // The same turn for all sentinels.
         let turn = |ms: u64| u128::from(ms) / INTERVAL_AT_REST.as_millis();
-        now < self.watched_until || turn(unix_ms) != turn(last.time_ms)
+        now < self.watched_until || turn(unix_ms) != turn(*last_ms)
     }
 
     /// The pages of all processes that gave one, read at about the same time.
-    pub(super) fn take(&mut self, now: Duration, unix_ms: u64, pages: &[(Source, String)]) {
-        let mut sum = Sum::default();
-        for (source, page) in pages {
-            let figures = Figures::read(page);
-            let former = self.last.remove(source);
-            let former = former.filter(|(at, _)| now.saturating_sub(*at) <= GAP_MAX);
-            sum.add(*source, now, &figures, former.as_ref());
-            self.last.insert(*source, (now, figures));
-        }
+    pub(super) fn take(
+        &mut self,
+        now: Duration,
+        unix_ms: u64,
+        installation: &Topology,
+        pages: &[(Source, String)],
+    ) {
+        let mut sums: Vec<_> = installation.instance_ids().map(|id| (id, Sum::default())).collect();
         self.last.retain(|_, (at, _)| now.saturating_sub(*at) <= GAP_MAX);
-        let kept = (REACH.as_millis() / INTERVAL.as_millis()) as usize;
-        let is_old = |point: &Point| point.time_ms + (REACH.as_millis() as u64) < unix_ms;
-        while self.points.len() >= kept || self.points.front().is_some_and(is_old) {
-            self.points.pop_front();
+        // A proxy says nothing of an instance that has no clients there.
+        let nothing = Figures::default();
+        for (source, page) in pages {
+            let (page, former) = (read(page, installation), self.last.remove(source));
+            let seconds =
+                former.as_ref().map_or(0.0, |(at, _)| now.saturating_sub(*at).as_secs_f64());
+            for (id, sum) in &mut sums {
+                let old = former.as_ref().map(|(_, page)| page.get(id).unwrap_or(&nothing));
+                sum.add(*source, seconds, page.get(id).unwrap_or(&nothing), old);
+            }
+            self.last.insert(*source, (now, page));
         }
-        self.points.push_back(sum.point(unix_ms));
+        let (oldest, number) = self.begin_reading(unix_ms);
+        self.changes.retain(|id, _| installation.name_of(*id).is_some());
+        for (id, sum) in sums {
+            let (changes, point) = (self.changes.entry(id).or_default(), sum.point());
+            if changes.back().is_none_or(|(_, last)| *last != point) {
+                changes.push_back((number, point));
+            }
+            while changes.get(1).is_some_and(|(from, _)| *from <= oldest) {
+                changes.pop_front();
+            }
+        }
+    }
+
+    /// Forgets old readings. Gives the numbers of the oldest that is left, and of the new one.
+    fn begin_reading(&mut self, unix_ms: u64) -> (u64, u64) {
+        let number = self.readings.back().map_or(0, |(_, last)| last + 1);
+        let kept = (REACH.as_millis() / INTERVAL.as_millis()) as usize;
+        let is_old = |(time_ms, _): &(u64, u64)| time_ms + (REACH.as_millis() as u64) < unix_ms;
+        while self.readings.len() >= kept || self.readings.front().is_some_and(is_old) {
+            self.readings.pop_front();
+        }
+        self.readings.push_back((unix_ms, number));
+        (self.readings[0].1, number)
     }
 }
 
-impl Figures {
-    fn read(page: &str) -> Self {
-        let mut figures = Self::default();
-        let mut latency: BTreeMap<u64, f64> = BTreeMap::new();
-        for line in page.lines().filter(|line| !line.starts_with('#')) {
-            let Some((series, value)) = line.rsplit_once(' ') else { continue };
-            let Ok(value) = value.parse::<f64>() else { continue };
-            let (name, labels) = series.split_once('{').unwrap_or((series, ""));
-            if let Some(known) = SUMMED.iter().find(|known| **known == name) {
-                *figures.sums.entry(*known).or_default() += value;
-            } else if name == LATENCY {
-                let bound = label(labels, "le").and_then(|bound| bound.parse::<f64>().ok());
-                // Bounds are positive, so their bits are in their order.
-                *latency.entry(bound.unwrap_or(f64::INFINITY).to_bits()).or_default() += value;
-            } else if let Some(shard) = label(labels, "shard").and_then(|id| id.parse().ok()) {
-                figures.shards.entry(shard).or_default().read(name, value);
-            }
+/// What is of no instance in the topology is left out: that has just been created or deleted.
+fn read(text: &str, installation: &Topology) -> Page {
+    let ids: BTreeMap<_, _> =
+        installation.instances.iter().map(|it| (it.name.as_str(), it.id())).collect();
+    let named = |labels| {
+        label(labels, "cache").map_or(Some(InstanceId::DEFAULT), |name| ids.get(name).copied())
+    };
+    let mut page = Page::new();
+    let mut read_line = |line| {
+        let (name, rest) = str::split_at(line, str::find(line, ['{', ' '])?);
+        // Most lines are not wanted, and are parsed no further than their name.
+        let series = || {
+            rest.rsplit_once(' ')
+                .and_then(|(labels, value)| Some((labels, value.parse::<f64>().ok()?)))
+        };
+        if let Some(known) = SUMMED.into_iter().find(|known| *known == name) {
+            let (labels, value) = series()?;
+            *page.entry(named(labels)?).or_default().sums.entry(known).or_default() += value;
+        } else if name == LATENCY {
+            let (labels, value) = series()?;
+            let bound =
+                label(labels, "le").and_then(|bound| bound.parse().ok()).unwrap_or(f64::INFINITY);
+            // Bounds are positive, so their bits are in their order.
+            *page.entry(named(labels)?).or_default().latency.entry(bound.to_bits()).or_default() +=
+                value;
+        } else {
+            let (set, (labels, value)) = (ShardFigures::setter(name)?, series()?);
+            let shard = installation.shard(ShardId(label(labels, "shard")?.parse().ok()?))?;
+            set(
+                page.entry(shard.instance()).or_default().shards.entry(shard.id).or_default(),
+                value,
+            );
         }
-        figures.latency =
-            latency.into_iter().map(|(bound, count)| (f64::from_bits(bound), count)).collect();
-        figures
+        Some(())
+    };
+    for line in text.lines() {
+        read_line(line);
     }
+    page
 }
 
 impl ShardFigures {
-    fn read(&mut self, name: &str, value: f64) {
-        match name {
-            "holdfast_primary" => self.primary = value > 0.0,
-            "redis_memory_used_bytes" => self.memory = value,
-            "redis_keyspace_hits_total" => self.hits = value,
-            "redis_keyspace_misses_total" => self.misses = value,
-            "redis_evicted_keys_total" => self.evicted = value,
-            "redis_expired_keys_total" => self.expired = value,
-            _ => {}
-        }
+    /// `None`: the metric is none of these.
+    fn setter(name: &str) -> Option<fn(&mut Self, f64)> {
+        Some(match name {
+            "holdfast_primary" => |it, value| it.primary = value > 0.0,
+            "redis_memory_used_bytes" => |it, value| it.memory = value,
+            "redis_keyspace_hits_total" => |it, value| it.hits = value,
+            "redis_keyspace_misses_total" => |it, value| it.misses = value,
+            "redis_evicted_keys_total" => |it, value| it.evicted = value,
+            "redis_expired_keys_total" => |it, value| it.expired = value,
+            _ => return None,
+        })
     }
 }
 
 fn label<'a>(labels: &'a str, name: &str) -> Option<&'a str> {
-    let (_, rest) = labels.split_once(&format!("{name}=\""))?;
-    rest.split_once('"').map(|(value, _)| value)
+    let value = |pair: &'a str| pair.strip_prefix(name)?.strip_circumfix("=\"", '"');
+    labels.split(['{', ',', '}']).find_map(value)
 }
 
-/// The cluster's figures while its processes' are added.
+/// An instance's figures while those of the processes are added.
 #[derive(Default)]
 struct Sum {
     nodes: bool,
@@ -180,15 +241,7 @@ struct Sum {
 }
 
 impl Sum {
-    fn add(
-        &mut self,
-        source: Source,
-        now: Duration,
-        new: &Figures,
-        former: Option<&(Duration, Figures)>,
-    ) {
-        let seconds = former.map_or(0.0, |(at, _)| now.saturating_sub(*at).as_secs_f64());
-        let old = former.map(|(_, old)| old);
+    fn add(&mut self, source: Source, seconds: f64, new: &Figures, old: Option<&Figures>) {
         match source {
             Source::Proxy(_) => self.add_proxy(seconds, new, old),
             Source::Node(_) => self.add_node(seconds, new, old),
@@ -204,9 +257,9 @@ impl Sum {
         add(&mut self.point.commands, rate(COMMANDS));
         add(&mut self.point.received, rate(RECEIVED));
         add(&mut self.point.sent, rate(SENT));
-        for (at, (bound, count)) in new.latency.iter().enumerate() {
-            let before = old.latency.get(at).map_or(0.0, |(_, before)| *before);
-            *self.latency.entry(bound.to_bits()).or_default() += grown(*count, before);
+        for (bound, count) in &new.latency {
+            let before = old.latency.get(bound).copied().unwrap_or(0.0);
+            *self.latency.entry(*bound).or_default() += grown(*count, before);
         }
     }
 
@@ -226,11 +279,10 @@ impl Sum {
         }
     }
 
-    fn point(self, time_ms: u64) -> Point {
+    fn point(self) -> Point {
         let latency: Vec<(f64, f64)> =
             self.latency.iter().map(|(bound, count)| (f64::from_bits(*bound), *count)).collect();
         Point {
-            time_ms,
             latency_p50: quantile(&latency, 0.5).map(|seconds| seconds * 1000.0),
             latency_p99: quantile(&latency, 0.99).map(|seconds| seconds * 1000.0),
             memory: self.nodes.then(|| self.memory.values().sum()),
@@ -272,92 +324,5 @@ fn quantile(below: &[(f64, f64)], part: f64) -> Option<f64> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn proxy(commands: u64, fast: u64, all: u64) -> (Source, String) {
-        let page = format!(
-            "# HELP {COMMANDS} Commands.\n{COMMANDS} {commands}\n{CLIENTS} 3\n\
-             {LATENCY}{{cmd=\"get\",le=\"0.001\"}} {fast}\n{LATENCY}{{cmd=\"set\",le=\"0.001\"}} 0\n\
-             {LATENCY}{{cmd=\"get\",le=\"0.01\"}} {all}\n{LATENCY}{{cmd=\"get\",le=\"+Inf\"}} {all}\n"
-        );
-        (Source::Proxy(1), page)
-    }
-
-    fn node(id: u64, primary: u8, memory: u64, hits: u64, misses: u64) -> (Source, String) {
-        let page = format!(
-            "holdfast_primary{{shard=\"1\"}} {primary}\nredis_memory_used_bytes{{shard=\"1\"}} {memory}\n\
-             redis_keyspace_hits_total{{shard=\"1\"}} {hits}\n\
-             redis_keyspace_misses_total{{shard=\"1\"}} {misses}\n"
-        );
-        (Source::Node(id), page)
-    }
-
-    fn seconds(seconds: u64) -> Duration {
-        Duration::from_secs(seconds)
-    }
-
-    #[test]
-    fn rates_are_differences_between_pages_of_one_process() {
-        let mut history = History::default();
-        history.take(seconds(100), 1, &[proxy(1000, 10, 10), node(1, 1, 50, 5, 5)]);
-        let first = history.after(0).next().unwrap();
-        assert_eq!((first.commands, first.clients, first.memory), (None, Some(3.0), Some(50.0)));
-        history.take(seconds(102), 2, &[proxy(3000, 100, 110), node(1, 1, 60, 14, 6)]);
-        let second = history.after(1).next().unwrap().clone();
-        assert_eq!((second.commands, second.hit_ratio), (Some(1000.0), Some(0.9)));
-        // 90 of 100 within the first millisecond: the middle is at 5/9 of it.
-        assert!((second.latency_p50.unwrap() - 0.5556).abs() < 0.001, "{second:?}");
-        assert!((second.latency_p99.unwrap() - 9.1).abs() < 0.001, "{second:?}");
-        // A new process counts from 0.
-        history.take(seconds(104), 3, &[proxy(500, 5, 5)]);
-        let third = history.after(2).next().unwrap();
-        assert_eq!((third.commands, third.memory), (Some(250.0), None));
-    }
-
-    #[test]
-    fn copies_count_once_and_reads_at_the_primary_only() {
-        let mut history = History::default();
-        history.take(seconds(1), 1, &[node(1, 1, 50, 0, 0), node(2, 0, 51, 0, 0)]);
-        history.take(seconds(3), 2, &[node(1, 1, 50, 1, 1), node(2, 0, 51, 7, 0)]);
-        let point = history.after(1).next().unwrap();
-        assert_eq!((point.memory, point.hit_ratio), (Some(51.0), Some(0.5)));
-    }
-
-    #[test]
-    fn silence_leaves_a_gap_and_old_points_go() {
-        let mut history = History::default();
-        history.take(seconds(0), 1, &[proxy(10, 0, 0)]);
-        history.take(seconds(2), 2, &[]);
-        assert_eq!(history.after(1).next().unwrap().commands, None);
-        history.take(seconds(60), 3, &[proxy(1000, 0, 0)]);
-        assert_eq!(history.after(2).next().unwrap().commands, None, "nobody knows when they were");
-        for time in 4..1000 {
-            history.take(seconds(60 + time), time, &[]);
-        }
-        assert_eq!(history.after(0).count(), 300);
-    }
-
-    #[test]
-    fn pages_of_strangers_do_no_harm() {
-        for page in ["", "x", "x{", "redis_up{ NaN", "a{shard=\"1} 2", &"{".repeat(1000)] {
-            History::default().take(seconds(1), 1, &[(Source::Node(1), page.to_owned())]);
-        }
-    }
-
-    #[test]
-    fn an_idle_cluster_that_nobody_looks_at_is_read_less_often() {
-        for (rate, watched, points) in [(0, false, 61), (1, false, 300), (0, true, 300)] {
-            let mut history = History::default();
-            for time in (0..=2000).step_by(2) {
-                if watched {
-                    history.watch(seconds(time));
-                }
-                if history.wants_pages(seconds(time), time * 1000) {
-                    history.take(seconds(time), time * 1000, &[proxy(time * rate, 0, 0)]);
-                }
-            }
-            assert_eq!(history.after(0).filter(|it| it.commands.is_some()).count(), points);
-        }
-    }
-}
+#[path = "history_tests.rs"]
+mod tests;

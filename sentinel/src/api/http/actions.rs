@@ -4,34 +4,34 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use axum::extract::{Path, RawQuery, State};
+use axum::extract::{Path, RawQuery};
 use axum::http::StatusCode;
 use axum::response::IntoResponse as _;
 use axum::routing::{delete, patch, post, put};
 use axum::{Extension, Router};
-use holdfast_platform::config_file::to_hex;
-use holdfast_platform::{clock, random};
+use holdfast_platform::random;
 use holdfast_proto::acl;
+use holdfast_proto::ids::InstanceId;
 use holdfast_proto::networks::Networks;
 use holdfast_proto::placement;
 use holdfast_proto::v1::access_change::Step;
-use holdfast_proto::v1::{Credential, GroupChange, Operator, PasswordRotation};
+use holdfast_proto::v1::{Credential, GroupChange, PasswordRotation};
 use serde::Deserialize;
 use serde_json::json as object;
 
-use super::Desk;
-use super::admission::{Caller, acting};
 use super::answer::{Answer, Body, Problem, done, json};
+use super::desk::Desk;
 use super::query::is_forced;
-use super::{backups, errands, jobs, resharding, resizing};
-use crate::metadata::access::role;
+use super::secrets::{end, secret};
+use super::{backups, errands, instances, jobs, operators, resharding, resizing};
 use crate::metadata::users::{self, permit};
 use crate::schedule::dry_run;
 use crate::{input, reports};
 
-const HOUR_MS: u64 = 3_600_000;
+/// The settings of `default` that nodes and sentinels go by for all instances.
+const OF_ALL: [&str; 3] = ["loglevel", "replace-copy-after", "replace-vote-after"];
 
-pub(super) fn for_dba_operators() -> Router<Arc<Desk>> {
+pub(super) fn for_dba_operators() -> Router {
     Router::new()
         .route("/failovers", post(failover))
         .route("/restarts", post(restart))
@@ -48,14 +48,20 @@ pub(super) fn for_dba_operators() -> Router<Arc<Desk>> {
         .route("/credentials/{name}", delete(delete_credential))
 }
 
-pub(super) fn for_cluster_admins() -> Router<Arc<Desk>> {
+pub(super) fn for_cluster_admins() -> Router {
+    Router::new()
+        .route("/plan", post(resizing::set_plan))
+        .route("/reshardings", post(resharding::begin))
+}
+
+pub(super) fn on_the_installation() -> Router {
     Router::new()
         .route("/nodes/{id}", delete(remove_node))
         .route("/nodes/{id}/duty", put(resizing::set_duty))
-        .route("/plan", post(resizing::set_plan))
-        .route("/reshardings", post(resharding::begin))
-        .route("/operators", post(create_operator))
-        .route("/operators/{name}", delete(delete_operator))
+        .route("/operators", post(operators::create))
+        .route("/operators/{name}", delete(operators::delete))
+        .route("/instances", post(instances::create))
+        .route("/instances/{name}", delete(instances::delete))
 }
 
 #[derive(Deserialize)]
@@ -68,11 +74,11 @@ struct Failover {
 }
 
 async fn failover(
-    State(desk): State<Arc<Desk>>,
-    Extension(caller): Extension<Caller>,
+    Extension(desk): Extension<Arc<Desk>>,
     Body(Failover { shard, node }): Body<Failover>,
 ) -> Answer {
-    let reply = acting(&desk, &caller).failover(shard, node).await?;
+    desk.check_shard(shard)?;
+    let reply = desk.sentinels.failover(shard, node).await?;
     Ok(json(&reports::hand_over(&reply.report.unwrap_or_default())))
 }
 
@@ -84,11 +90,11 @@ struct Restart {
 }
 
 async fn restart(
-    State(desk): State<Arc<Desk>>,
-    Extension(caller): Extension<Caller>,
+    Extension(desk): Extension<Arc<Desk>>,
     Body(Restart { shard, node }): Body<Restart>,
 ) -> Answer {
-    acting(&desk, &caller).restart_replica(shard, node).await?;
+    desk.check_shard(shard)?;
+    desk.sentinels.restart_replica(shard, node).await?;
     done()
 }
 
@@ -101,18 +107,20 @@ struct BackUp {
 }
 
 async fn back_up(
-    State(desk): State<Arc<Desk>>,
-    Extension(caller): Extension<Caller>,
+    Extension(desk): Extension<Arc<Desk>>,
     Body(BackUp { nonce }): Body<BackUp>,
 ) -> Answer {
     let nonce = nonce.unwrap_or_else(random::number);
-    let backup = acting(&desk, &caller).begin_backup(nonce).await?.backup.unwrap_or_default();
-    Ok(jobs::accepted(&reports::jobs::of_backup(backup.number), object!({ "id": backup.id })))
+    let backup = desk.sentinels.begin_backup(nonce).await?.backup.unwrap_or_default();
+    Ok(jobs::accepted(
+        &desk,
+        &reports::jobs::of_backup(backup.number),
+        object!({ "id": backup.id }),
+    ))
 }
 
 async fn set_parameters(
-    State(desk): State<Arc<Desk>>,
-    Extension(caller): Extension<Caller>,
+    Extension(desk): Extension<Arc<Desk>>,
     Extension(peer): Extension<SocketAddr>,
     RawQuery(query): RawQuery,
     Body(mut changes): Body<BTreeMap<String, String>>,
@@ -123,12 +131,17 @@ async fn set_parameters(
         return Err(Problem::bad(text));
     }
     for (name, value) in &mut changes {
+        if desk.instance == InstanceId::DEFAULT
+            && OF_ALL.iter().any(|it| it.eq_ignore_ascii_case(name))
+        {
+            desk.caller.check_unlimited(&format!("set {name}, which holds for all instances"))?;
+        }
         *value = input::setting(name, value).map_err(Problem::bad)?;
     }
     if !is_forced(query.as_deref())? {
         check_allow_list(&changes, peer.ip().to_canonical())?;
     }
-    acting(&desk, &caller).set_settings(changes).await?;
+    desk.sentinels.set_settings(changes).await?;
     done()
 }
 
@@ -145,26 +158,25 @@ fn check_allow_list(changes: &BTreeMap<String, String>, caller: IpAddr) -> Resul
     Ok(())
 }
 
-async fn reset_slowlog(State(desk): State<Arc<Desk>>) -> Answer {
+async fn reset_slowlog(Extension(desk): Extension<Arc<Desk>>) -> Answer {
     errands::run(&desk, &["SLOWLOG", "RESET"]).await?;
     done()
 }
 
 async fn remove_node(
-    State(desk): State<Arc<Desk>>,
-    Extension(caller): Extension<Caller>,
+    Extension(desk): Extension<Arc<Desk>>,
     Path(id): Path<u64>,
     RawQuery(query): RawQuery,
 ) -> Answer {
-    let only = dry_run::only_replica_on(&desk.group.published().topology, id);
+    let only = dry_run::only_replica_on(&desk.shared.installation(), id);
     if let (Some(shard), false) = (only, is_forced(query.as_deref())?) {
         let text = format!(
             "this node has the only replica of shard {shard}: what is not in the backups would be lost"
         );
         return Err(Problem(StatusCode::PRECONDITION_REQUIRED, text));
     }
-    acting(&desk, &caller).remove_node(id).await?;
-    Ok(jobs::accepted(reports::jobs::PLAN, object!({})))
+    desk.sentinels.remove_node(id).await?;
+    Ok(jobs::accepted(&desk, jobs::of_removal(&desk), object!({})))
 }
 
 // ----- users --------------------------------------------------------------------------------------
@@ -183,8 +195,7 @@ struct Rules {
 }
 
 async fn set_user(
-    State(desk): State<Arc<Desk>>,
-    Extension(caller): Extension<Caller>,
+    Extension(desk): Extension<Arc<Desk>>,
     Path(name): Path<String>,
     Body(Rules { rules, enabled, new }): Body<Rules>,
 ) -> Answer {
@@ -193,17 +204,13 @@ async fn set_user(
         input::check_new_user(&spec, &name).map_err(Problem::bad)?;
     }
     let change = permit(&spec, &name, &rules, enabled).map_err(Problem::bad)?;
-    acting(&desk, &caller).change_users(vec![change]).await?;
+    desk.sentinels.change_users(vec![change]).await?;
     done()
 }
 
-async fn delete_user(
-    State(desk): State<Arc<Desk>>,
-    Extension(caller): Extension<Caller>,
-    Path(name): Path<String>,
-) -> Answer {
+async fn delete_user(Extension(desk): Extension<Arc<Desk>>, Path(name): Path<String>) -> Answer {
     let change = users::delete_user(&desk.spec(), &name).map_err(Problem::bad)?;
-    acting(&desk, &caller).change_users(vec![change]).await?;
+    desk.sentinels.change_users(vec![change]).await?;
     done()
 }
 
@@ -216,8 +223,7 @@ struct Rotation {
 
 /// Gives a new password, which nobody will be shown again by the cluster.
 async fn rotate(
-    State(desk): State<Arc<Desk>>,
-    Extension(caller): Extension<Caller>,
+    Extension(desk): Extension<Arc<Desk>>,
     Path(user): Path<String>,
     Body(Rotation { keep_old_hours }): Body<Rotation>,
 ) -> Answer {
@@ -227,8 +233,8 @@ async fn rotate(
         password: password.clone(),
         keep_until_ms: end(&desk, keep_old_hours).await?,
     };
-    acting(&desk, &caller).change_access(Step::Rotate(rotation)).await?;
-    let uris = reports::uris(&desk.group.published().topology, &user, Some(&password));
+    desk.sentinels.change_access(Step::Rotate(rotation)).await?;
+    let uris = reports::uris(&desk.published().topology, &user, Some(&password));
     Ok(json(&object!({ "user": user, "password": password, "uris": uris })))
 }
 
@@ -245,8 +251,7 @@ struct NewCredential {
 }
 
 async fn create_credential(
-    State(desk): State<Arc<Desk>>,
-    Extension(caller): Extension<Caller>,
+    Extension(desk): Extension<Arc<Desk>>,
     Body(NewCredential { name, user, hours }): Body<NewCredential>,
 ) -> Answer {
     let user =
@@ -259,18 +264,17 @@ async fn create_credential(
         expires_ms: end(&desk, hours).await?,
         ..Default::default()
     };
-    acting(&desk, &caller).change_access(Step::CreateCredential(credential)).await?;
-    let uris = reports::uris(&desk.group.published().topology, &user, Some(&password));
+    desk.sentinels.change_access(Step::CreateCredential(credential)).await?;
+    let uris = reports::uris(&desk.published().topology, &user, Some(&password));
     let shown = object!({ "name": name, "user": user, "password": password, "uris": uris });
     Ok((StatusCode::CREATED, json(&shown)).into_response())
 }
 
 async fn delete_credential(
-    State(desk): State<Arc<Desk>>,
-    Extension(caller): Extension<Caller>,
+    Extension(desk): Extension<Arc<Desk>>,
     Path(name): Path<String>,
 ) -> Answer {
-    acting(&desk, &caller).change_access(Step::DeleteCredential(name)).await?;
+    desk.sentinels.change_access(Step::DeleteCredential(name)).await?;
     done()
 }
 
@@ -285,83 +289,18 @@ struct Group {
 }
 
 async fn change_group(
-    State(desk): State<Arc<Desk>>,
-    Extension(caller): Extension<Caller>,
+    Extension(desk): Extension<Arc<Desk>>,
     Path(name): Path<String>,
     Body(Group { rules, add, remove, new }): Body<Group>,
 ) -> Answer {
     let spec = desk.spec();
     let [add, remove] = [add, remove].map(|typed| input::user_names(&spec, &typed));
     let change = GroupChange { name, rules, add, remove, is_new: new };
-    acting(&desk, &caller).change_access(Step::ChangeGroup(change)).await?;
+    desk.sentinels.change_access(Step::ChangeGroup(change)).await?;
     done()
 }
 
-async fn delete_group(
-    State(desk): State<Arc<Desk>>,
-    Extension(caller): Extension<Caller>,
-    Path(name): Path<String>,
-) -> Answer {
-    acting(&desk, &caller).change_access(Step::DeleteGroup(name)).await?;
+async fn delete_group(Extension(desk): Extension<Arc<Desk>>, Path(name): Path<String>) -> Answer {
+    desk.sentinels.change_access(Step::DeleteGroup(name)).await?;
     done()
-}
-
-// ----- operators ----------------------------------------------------------------------------------
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct NewOperator {
-    name: String,
-    role: String,
-    /// Left out or 0: the token has no end.
-    #[serde(default)]
-    hours: u64,
-}
-
-/// Gives a token, which nobody will be shown again.
-async fn create_operator(
-    State(desk): State<Arc<Desk>>,
-    Extension(caller): Extension<Caller>,
-    Body(asked): Body<NewOperator>,
-) -> Answer {
-    let wrong = || Problem::bad(format!("there is no role '{}'", asked.role));
-    let token = secret();
-    let operator = Operator {
-        name: asked.name.clone(),
-        role: role(&asked.role).ok_or_else(wrong)?.into(),
-        token_sha256: acl::hash(token.as_bytes()),
-        expires_ms: end(&desk, asked.hours).await?,
-        ..Default::default()
-    };
-    acting(&desk, &caller).change_access(Step::CreateOperator(operator)).await?;
-    let shown = object!({ "name": asked.name, "role": asked.role, "token": token });
-    Ok((StatusCode::CREATED, json(&shown)).into_response())
-}
-
-async fn delete_operator(
-    State(desk): State<Arc<Desk>>,
-    Extension(caller): Extension<Caller>,
-    Path(name): Path<String>,
-) -> Answer {
-    if name == caller.name {
-        return Err(Problem::bad("that would lock you out: another cluster-admin has to do it"));
-    }
-    acting(&desk, &caller).change_access(Step::DeleteOperator(name)).await?;
-    done()
-}
-
-/// 32 random bytes as hexadecimal digits.
-fn secret() -> String {
-    to_hex(&random::bytes::<32>())
-}
-
-/// So many hours from now; 0 stays 0.
-async fn end(desk: &Desk, hours: u64) -> Result<u64, Problem> {
-    /// A century. Browsers cannot show every date.
-    const HOURS_MAX: u64 = 876_000;
-    match hours {
-        0 => Ok(0),
-        1..=HOURS_MAX => Ok(desk.sentinels.time_ms(clock::wall_ms()).await? + hours * HOUR_MS),
-        _ => Err(Problem::bad(format!("at most {HOURS_MAX} hours"))),
-    }
 }

@@ -9,35 +9,54 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::post;
 use holdfast_platform::clock;
+use holdfast_proto::ids::InstanceId;
 use holdfast_proto::v1::{Operator, OperatorRole};
 use serde::Deserialize;
 use serde_json::json;
 
-use super::Desk;
 use super::answer::{Body, Problem, json};
+use super::shared::Shared;
 use crate::metadata::access::role_name;
-use holdfast_proto::sentinel_client::SentinelClient;
 
 /// Who made a request.
 #[derive(Clone)]
 pub(super) struct Caller {
     pub(super) name: String,
     pub(super) role: OperatorRole,
+    /// The ids of those that it is limited to; empty: it has no limit.
+    instances: Vec<u32>,
 }
 
 impl Caller {
     pub(super) fn may(&self, role: OperatorRole) -> bool {
         self.role as i32 >= role as i32
     }
+
+    pub(super) fn is_limited(&self) -> bool {
+        !self.instances.is_empty()
+    }
+
+    pub(super) fn may_use(&self, instance: InstanceId) -> bool {
+        !self.is_limited() || self.instances.contains(&instance.0)
+    }
+
+    /// `what` ends the sentence "ann may not".
+    pub(super) fn check_unlimited(&self, what: &str) -> Result<(), Problem> {
+        if !self.is_limited() {
+            return Ok(());
+        }
+        let text = format!("{} is limited to its own instances, and may not {what}", self.name);
+        Err(Problem(StatusCode::FORBIDDEN, text))
+    }
 }
 
 /// Lets those in who have at least the role; handlers find the [`Caller`] in the request.
 pub(super) async fn admit(
-    State((desk, role)): State<(Arc<Desk>, OperatorRole)>,
+    State((shared, role)): State<(Arc<Shared>, OperatorRole)>,
     mut request: Request,
     next: Next,
 ) -> Response {
-    let caller = match caller(&desk, request.method(), request.headers()) {
+    let caller = match caller(&shared, request.method(), request.headers()) {
         Ok(caller) => caller,
         Err(problem) => return problem.into_response(),
     };
@@ -54,17 +73,17 @@ pub(super) async fn admit(
     let changes = !request.method().is_safe();
     let answer = next.run(request).await;
     if changes && answer.status().is_success() {
-        desk.settle().await;
+        shared.settle().await;
     }
     answer
 }
 
-fn caller(desk: &Desk, method: &Method, headers: &HeaderMap) -> Result<Caller, Problem> {
+fn caller(shared: &Shared, method: &Method, headers: &HeaderMap) -> Result<Caller, Problem> {
     let bearer = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
     let token = match bearer.and_then(|value| value.strip_prefix("Bearer ")) {
         Some(token) => token,
         None => {
-            let token = cookie(headers, &desk.cookie).unwrap_or_default();
+            let token = cookie(headers, &shared.cookie).unwrap_or_default();
             // A browser sends the cookie also when another site's page makes it ask.
             if !token.is_empty() && *method != Method::GET && !is_same_origin(headers) {
                 let text = "the request comes from another site's page".to_owned();
@@ -73,12 +92,12 @@ fn caller(desk: &Desk, method: &Method, headers: &HeaderMap) -> Result<Caller, P
             token
         }
     };
-    let operator = operator(desk, token)?;
-    Ok(Caller { role: operator.role(), name: operator.name })
+    let operator = operator(shared, token)?;
+    Ok(Caller { role: operator.role(), name: operator.name, instances: operator.instances })
 }
 
-fn operator(desk: &Desk, token: &str) -> Result<Operator, Problem> {
-    let own = desk.group.published();
+fn operator(shared: &Shared, token: &str) -> Result<Operator, Problem> {
+    let own = shared.group.published();
     let known = own.metadata.access().operator(token.trim(), clock::wall_ms());
     known.cloned().ok_or_else(|| {
         let text = match token {
@@ -107,7 +126,7 @@ fn is_same_origin(headers: &HeaderMap) -> bool {
 }
 
 /// Signing in with a token, and out.
-pub(super) fn session() -> Router<Arc<Desk>> {
+pub(super) fn session() -> Router<Arc<Shared>> {
     Router::new().route("/session", post(sign_in).delete(sign_out))
 }
 
@@ -120,7 +139,7 @@ struct SignIn {
 const COOKIE_SECONDS: u32 = 30 * 24 * 3600;
 
 async fn sign_in(
-    State(desk): State<Arc<Desk>>,
+    State(shared): State<Arc<Shared>>,
     headers: HeaderMap,
     // Anybody may send it, in chunks of a byte.
     Body(SignIn { token }): Body<SignIn, 1024>,
@@ -129,29 +148,25 @@ async fn sign_in(
         let text = "the request comes from another site's page".to_owned();
         return Err(Problem(StatusCode::FORBIDDEN, text));
     }
-    let operator = operator(&desk, &token)?;
+    let operator = operator(&shared, &token)?;
     let answer = json(&json!({ "name": operator.name, "role": role_name(operator.role()) }));
-    Ok(with_cookie(&desk, token.trim(), COOKIE_SECONDS, answer))
+    Ok(with_cookie(&shared, token.trim(), COOKIE_SECONDS, answer))
 }
 
-async fn sign_out(State(desk): State<Arc<Desk>>) -> Response {
-    with_cookie(&desk, "", 0, StatusCode::NO_CONTENT.into_response())
+async fn sign_out(State(shared): State<Arc<Shared>>) -> Response {
+    with_cookie(&shared, "", 0, StatusCode::NO_CONTENT.into_response())
 }
 
 /// The value is known to be an operator's token, or empty.
-fn with_cookie(desk: &Desk, value: &str, seconds: u32, mut answer: Response) -> Response {
-    let secure = if desk.tls { "; Secure" } else { "" };
-    let name = &desk.cookie;
+fn with_cookie(shared: &Shared, value: &str, seconds: u32, mut answer: Response) -> Response {
+    let secure = if shared.tls { "; Secure" } else { "" };
+    let name = &shared.cookie;
     let cookie =
         format!("{name}={value}; Path=/; Max-Age={seconds}; HttpOnly; SameSite=Strict{secure}");
     if let Ok(cookie) = HeaderValue::try_from(cookie) {
         answer.headers_mut().insert(header::SET_COOKIE, cookie);
     }
     answer
-}
-
-pub(super) fn acting(desk: &Desk, caller: &Caller) -> SentinelClient {
-    desk.sentinels.acting_for(&caller.name)
 }
 
 #[cfg(test)]

@@ -33,6 +33,14 @@ impl Problem {
         Self(StatusCode::BAD_REQUEST, text.into())
     }
 
+    pub(super) fn not_found(text: impl Into<String>) -> Self {
+        Self(StatusCode::NOT_FOUND, text.into())
+    }
+
+    pub(super) fn no_topology() -> Self {
+        Self::unavailable("the sentinel sent no topology")
+    }
+
     pub(super) fn unavailable(text: impl Into<String>) -> Self {
         Self(StatusCode::SERVICE_UNAVAILABLE, text.into())
     }
@@ -101,7 +109,7 @@ async fn read(body: body::Body, bytes_max: usize) -> Result<body::Bytes, Problem
 }
 
 pub(super) async fn unknown() -> Problem {
-    Problem(StatusCode::NOT_FOUND, "there is nothing at this address".to_owned())
+    Problem::not_found("there is nothing at this address")
 }
 
 /// Nothing but the dashboard's own files runs in the browser, and nobody may put the page into his own.

@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Extension;
-use axum::extract::{Path, RawQuery, State};
+use axum::extract::{Path, RawQuery};
 use axum::http::{StatusCode, header};
 use axum::response::IntoResponse as _;
 use holdfast_platform::clock;
 use holdfast_platform::mtls::{Role, grpc};
-use holdfast_proto::sentinel_client::MESSAGE_LEN_BYTES_MAX;
+use holdfast_proto::sentinel_client::{INSTANCE_HEADER, MESSAGE_LEN_BYTES_MAX};
 use holdfast_proto::v1;
 use holdfast_proto::v1::backup_store_client::BackupStoreClient;
 use serde::Deserialize;
@@ -17,11 +17,10 @@ use serde_json::json as object;
 use tokio::time::timeout;
 use tokio_stream::StreamExt as _;
 use tonic::transport::{Channel, Endpoint};
-use tonic::{Code, Response, Status};
+use tonic::{Code, Request, Response, Status};
 
-use super::Desk;
-use super::admission::Caller;
 use super::answer::{Answer, Body, Problem, json};
+use super::desk::Desk;
 use super::query::is_forced;
 use crate::reports;
 
@@ -31,11 +30,11 @@ const PING: Duration = Duration::from_secs(10);
 /// After that the list is what the sentinels remember, marked as unverified. A page waits for it.
 const LIST_TIMEOUT: Duration = Duration::from_secs(3);
 
-pub(super) async fn list(State(desk): State<Arc<Desk>>) -> Answer {
+pub(super) async fn list(Extension(desk): Extension<Arc<Desk>>) -> Answer {
     // In this order: a backup that ends in between would seem deleted.
     let recorded = desk.sentinels.backups().await?;
     let known = recorded.backups.iter().map(|backup| backup.id.clone()).collect();
-    let request = v1::ListBackupsRequest { secret: desk.secret.clone(), known };
+    let request = v1::ListBackupsRequest { secret: desk.shared.secret.clone(), known };
     let listing = ask(&desk, request, |mut node, it| async move { node.list_backups(it).await });
     let stored = match timeout(LIST_TIMEOUT, listing).await {
         Ok(stored) => stored.map_err(|Problem(_, reason)| reason),
@@ -44,41 +43,40 @@ pub(super) async fn list(State(desk): State<Arc<Desk>>) -> Answer {
     Ok(json(&reports::backups(&recorded, stored.as_ref().map_err(String::as_str))))
 }
 
-pub(crate) async fn schedule(State(desk): State<Arc<Desk>>) -> Answer {
+pub(super) async fn schedule(Extension(desk): Extension<Arc<Desk>>) -> Answer {
     let status = desk.sentinels.status().await?;
     let settings = status.topology.unwrap_or_default().settings();
     Ok(json(&reports::schedule(&settings, status.backups.as_ref())))
 }
 
 pub(super) async fn delete(
-    State(desk): State<Arc<Desk>>,
-    Extension(caller): Extension<Caller>,
+    Extension(desk): Extension<Arc<Desk>>,
     Path(id): Path<String>,
     RawQuery(query): RawQuery,
 ) -> Answer {
     if desk.sentinels.backups().await?.backups.iter().any(|it| it.id == id && it.ended_ms == 0) {
         return Err(Problem(StatusCode::CONFLICT, format!("backup {id} is still being made")));
     }
-    let (secret, force) = (desk.secret.clone(), is_forced(query.as_deref())?);
+    let (secret, force) = (desk.shared.secret.clone(), is_forced(query.as_deref())?);
     let request = v1::DeleteBackupRequest { secret, backup: id.clone(), force };
     let done =
         ask(&desk, request, |mut node, it| async move { node.delete_backup(it).await }).await?;
-    note(&desk, "backup-deleted", format!("backup {id} was deleted by {}", caller.name));
+    note(&desk, "backup-deleted", format!("backup {id} was deleted by {}", desk.caller.name));
     Ok(json(&object!({ "id": id, "deleted": true, "freed_bytes": done.freed_bytes })))
 }
 
 /// One plain RDB file, passed on as it is made. A failure on the way breaks the connection, so no part passes for the whole.
 pub(super) async fn download(
-    State(desk): State<Arc<Desk>>,
-    Extension(caller): Extension<Caller>,
+    Extension(desk): Extension<Arc<Desk>>,
     Path(id): Path<String>,
 ) -> Answer {
-    let request = v1::DownloadBackupRequest { secret: desk.secret.clone(), backup: id.clone() };
+    let request =
+        v1::DownloadBackupRequest { secret: desk.shared.secret.clone(), backup: id.clone() };
     let mut chunks =
         ask(&desk, request, |mut node, it| async move { node.download_backup(it).await }).await?;
     // A wrong key shows here, while the answer can still say so.
     let first = chunks.message().await.map_err(|status| problem(&status))?.unwrap_or_default();
-    note(&desk, "backup-downloaded", format!("backup {id} is downloaded by {}", caller.name));
+    note(&desk, "backup-downloaded", format!("backup {id} is downloaded by {}", desk.caller.name));
     let chunks = tokio_stream::once(Ok(first)).chain(chunks).map(|chunk| chunk.map(|it| it.data));
     let name = reports::percent_encode(&id);
     let headers = [
@@ -102,11 +100,14 @@ pub(super) struct Search {
 }
 
 /// The last matches in the archived log, oldest first.
-pub(super) async fn search(State(desk): State<Arc<Desk>>, Body(asked): Body<Search>) -> Answer {
+pub(super) async fn search(
+    Extension(desk): Extension<Arc<Desk>>,
+    Body(asked): Body<Search>,
+) -> Answer {
     let archived_until_ms = desk.sentinels.status().await?.backups.map_or(0, |it| it.log_until_ms);
     let back_ms = asked.hours.map_or(u64::MAX, |hours| hours.saturating_mul(3_600_000));
     let request = v1::SearchLogRequest {
-        secret: desk.secret.clone(),
+        secret: desk.shared.secret.clone(),
         commands: asked.commands.iter().map(|name| name.trim().to_ascii_lowercase()).collect(),
         key: asked.key,
         from_ms: clock::wall_ms().saturating_sub(back_ms),
@@ -130,9 +131,9 @@ pub(super) async fn search(State(desk): State<Arc<Desk>>, Body(asked): Body<Sear
 async fn ask<Q: Clone, A, F: Future<Output = Result<Response<A>, Status>>>(
     desk: &Desk,
     request: Q,
-    send: impl Fn(BackupStoreClient<Channel>, Q) -> F,
+    send: impl Fn(BackupStoreClient<Channel>, Request<Q>) -> F,
 ) -> Result<A, Problem> {
-    let topology = desk.group.published().topology;
+    let topology = desk.shared.installation();
     let mut last = "no node with a backup store is up".to_owned();
     let is_fit = |node: &&v1::NodeInfo| node.stores_backups && node.health() == v1::NodeHealth::Up;
     for node in topology.nodes.iter().filter(is_fit) {
@@ -143,9 +144,14 @@ async fn ask<Q: Clone, A, F: Future<Output = Result<Response<A>, Status>>>(
             .connect_timeout(CONNECT_TIMEOUT)
             .http2_keep_alive_interval(PING)
             .keep_alive_timeout(PING);
-        let client = BackupStoreClient::new(grpc::connector(&desk.mtls, Role::Node)(endpoint));
+        let client =
+            BackupStoreClient::new(grpc::connector(&desk.shared.mtls, Role::Node)(endpoint));
         let client = client.max_decoding_message_size(MESSAGE_LEN_BYTES_MAX);
-        let reason = match send(client, request.clone()).await {
+        let mut request = Request::new(request.clone());
+        request
+            .metadata_mut()
+            .insert(INSTANCE_HEADER, desk.name.parse().expect("an instance's name is ASCII"));
+        let reason = match send(client, request).await {
             Ok(answer) => return Ok(answer.into_inner()),
             Err(status) if matches!(status.code(), Code::NotFound | Code::Aborted) => {
                 return Err(problem(&status));

@@ -1,5 +1,6 @@
 //! Commands that are run on a proxy for an operator: what only they can tell.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
@@ -7,13 +8,18 @@ use axum::http::{Request, header};
 use bytes::BytesMut;
 use holdfast_platform::http;
 use holdfast_platform::mtls::Role;
+use holdfast_proto::ids::InstanceId;
+use holdfast_proto::instance::login;
 use holdfast_proto::internal;
 use holdfast_proto::resp::encode;
 use holdfast_proto::resp::reply::{ReplyScanner, Value};
+use holdfast_proto::sentinel_client::INSTANCE_HEADER;
+use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::Desk;
 use super::answer::Problem;
+use super::desk::Desk;
+use crate::reports::condition::present_proxies;
 
 /// A proxy waits for its shards, and for other proxies.
 const PATIENCE: Duration = Duration::from_secs(4);
@@ -30,11 +36,7 @@ pub(super) async fn run_all(
     commands: &[Vec<&[u8]>],
     bytes_max: usize,
 ) -> Result<Vec<Value>, Problem> {
-    let mut request = BytesMut::new();
-    for command in commands {
-        encode::command(&mut request, command.iter().copied());
-    }
-    let topology = desk.group.published().topology;
+    let (request, topology) = (encoded(desk, commands), desk.shared.installation());
     let mut last = "no proxy is registered".to_owned();
     for proxy in topology.proxies.iter().filter(|proxy| !proxy.admin_addr.is_empty()) {
         match timeout(PATIENCE, ask(desk, &proxy.admin_addr, &request, commands.len(), bytes_max))
@@ -46,6 +48,38 @@ pub(super) async fn run_all(
         }
     }
     Err(Problem::unavailable(last))
+}
+
+/// Has all proxies that can be reached run a command. Whether one has done so.
+pub(super) async fn run_everywhere(desk: &Arc<Desk>, command: &[&str]) -> bool {
+    let request = encoded(desk, &[command.iter().map(|word| word.as_bytes()).collect()]);
+    let mut runs = JoinSet::new();
+    for proxy in present_proxies(&desk.shared.installation()) {
+        let (desk, addr, request) = (Arc::clone(desk), proxy.admin_addr.clone(), request.clone());
+        runs.spawn(async move {
+            let replies =
+                timeout(PATIENCE, ask(&desk, &addr, &request, 1, internal::REPLIES_BYTES_MAX))
+                    .await;
+            matches!(replies, Ok(Ok(replies)) if !replies[0].is_error())
+        });
+    }
+    runs.join_all().await.contains(&true)
+}
+
+fn encoded(desk: &Desk, commands: &[Vec<&[u8]>]) -> BytesMut {
+    let mut request = BytesMut::new();
+    // A proxy that knows no instances ignores the header. It refuses this, so that `default`'s replies are not passed on.
+    if desk.instance != InstanceId::DEFAULT {
+        let user = login(&desk.name, internal::USER);
+        encode::command(
+            &mut request,
+            ["AUTH", &user, &desk.shared.token].map(str::as_bytes).into_iter(),
+        );
+    }
+    for command in commands {
+        encode::command(&mut request, command.iter().copied());
+    }
+    request
 }
 
 fn unless_error(reply: Value) -> Result<Value, Problem> {
@@ -64,18 +98,22 @@ async fn ask(
 ) -> std::io::Result<Vec<Value>> {
     let request = Request::post(internal::COMMANDS)
         .header(header::HOST, addr)
-        .header(header::AUTHORIZATION, format!("Bearer {}", desk.token))
+        .header(header::AUTHORIZATION, format!("Bearer {}", desk.shared.token))
+        .header(INSTANCE_HEADER, &desk.name)
         .body(Body::from(command.clone().freeze()))
         .map_err(std::io::Error::other)?;
-    let stream = desk.mtls.connect(addr, Role::Proxy, PATIENCE).await?;
+    let stream = desk.shared.mtls.connect(addr, Role::Proxy, PATIENCE).await?;
     let answer = http::ask(stream, request, bytes_max).await?;
     if !answer.status().is_success() {
         return Err(std::io::Error::other(answer.status().to_string()));
     }
     let (mut body, mut scanner) = (BytesMut::from(answer.into_body()), ReplyScanner::default());
-    let next = |_| {
+    let mut next = || {
         let reply = scanner.decode(&mut body).map_err(std::io::Error::other)?;
         reply.ok_or_else(|| std::io::Error::other("a reply is missing"))
     };
-    (0..count).map(next).collect()
+    if desk.instance != InstanceId::DEFAULT && matches!(next()?, Value::Error(_)) {
+        return Err(std::io::Error::other(format!("it does not know the instance {}", desk.name)));
+    }
+    (0..count).map(|_| next()).collect()
 }

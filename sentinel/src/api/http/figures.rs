@@ -8,26 +8,28 @@ use holdfast_proto::v1::Topology;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 
-use super::Desk;
+use super::shared::Shared;
 use crate::api::history::{INTERVAL, Source};
 use crate::reports::condition::present_proxies;
 
 /// Of a process's page; one that needs longer is left out this time.
 const PATIENCE: Duration = Duration::from_millis(1500);
-const PAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// A proxy writes about 2 KB for each command that an instance has used: this is 32 commands of each of 256.
+const PAGE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// Runs as long as the process.
-pub(super) async fn gather(desk: Arc<Desk>) {
+pub(super) async fn gather(shared: Arc<Shared>) {
     // With the other sentinels: the processes that are asked wake once for all of them.
     let mut turns = interval_at(Instant::now() + clock::until_next(INTERVAL), INTERVAL);
     turns.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         turns.tick().await;
-        if !desk.history().wants_pages(clock::monotonic(), clock::wall_ms()) {
+        if !shared.history().wants_pages(clock::monotonic(), clock::wall_ms()) {
             continue;
         }
-        let pages = read_all(&desk).await;
-        desk.history().take(clock::monotonic(), clock::wall_ms(), &pages);
+        let topology = shared.installation();
+        let pages = read_all(&topology).await;
+        shared.history().take(clock::monotonic(), clock::wall_ms(), &topology, &pages);
     }
 }
 
@@ -38,10 +40,9 @@ fn sources(topology: &Topology) -> impl Iterator<Item = (Source, &String)> {
     proxies.chain(nodes).filter(|(_, addr)| !addr.is_empty())
 }
 
-async fn read_all(desk: &Desk) -> Vec<(Source, String)> {
-    let topology = desk.group.published().topology;
+async fn read_all(topology: &Topology) -> Vec<(Source, String)> {
     let mut reads = JoinSet::new();
-    for (source, addr) in sources(&topology) {
+    for (source, addr) in sources(topology) {
         let addr = addr.clone();
         reads.spawn(async move {
             let page = timeout(PATIENCE, http::read(&addr, "/metrics", PAGE_BYTES_MAX)).await;

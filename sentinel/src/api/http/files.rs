@@ -15,7 +15,7 @@ macro_rules! file {
 
 const MODULE: &str = "text/javascript; charset=utf-8";
 
-const FILES: [(&str, &str, &[u8]); 19] = [
+const FILES: [(&str, &str, &[u8]); 20] = [
     file!("/", "text/html; charset=utf-8", "index.html"),
     file!("/style.css", "text/css; charset=utf-8", "style.css"),
     file!("/icon.svg", "image/svg+xml", "icon.svg"),
@@ -34,6 +34,7 @@ const FILES: [(&str, &str, &[u8]); 19] = [
     file!("/backups.js", MODULE, "backups.js"),
     file!("/restore.js", MODULE, "restore.js"),
     file!("/access.js", MODULE, "access.js"),
+    file!("/instances.js", MODULE, "instances.js"),
     file!("/preact.js", MODULE, "../../third-party/htm/standalone.module.js"),
 ];
 

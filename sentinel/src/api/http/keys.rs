@@ -2,14 +2,16 @@
 
 use std::sync::Arc;
 
-use axum::extract::{RawQuery, State};
+use axum::Extension;
+use axum::extract::RawQuery;
 use holdfast_proto::placement::{self, Placement};
 use holdfast_proto::resp::reply::Value;
 use serde_json::json as object;
 
 use super::answer::{Answer, Problem, json};
+use super::desk::Desk;
+use super::errands;
 use super::query::{number, parameter};
-use super::{Desk, errands};
 use crate::reports::keys;
 
 /// Looked at in one step: few, so that clients are not kept waiting; fewer if their names are too long.
@@ -20,7 +22,10 @@ const NAMES_BYTES_MAX: usize = 400 << 10;
 const SHOWN: usize = 20;
 
 /// `?key=K&database=N`: the slot that proxies send this key to, and whether a co-location rule decides that.
-pub(super) async fn slot(State(desk): State<Arc<Desk>>, RawQuery(query): RawQuery) -> Answer {
+pub(super) async fn slot(
+    Extension(desk): Extension<Arc<Desk>>,
+    RawQuery(query): RawQuery,
+) -> Answer {
     let key = parameter(query.as_deref(), "key").ok_or_else(|| Problem::bad("key is missing"))?;
     let (key, spec) = (keys::parse(&key), desk.spec());
     let database = u16::try_from(number(query.as_deref(), "database")?.unwrap_or(0)).ok();
@@ -35,7 +40,10 @@ pub(super) async fn slot(State(desk): State<Arc<Desk>>, RawQuery(query): RawQuer
 }
 
 /// `?database=N&cursor=C`: one step of SCAN. The caller keeps the cursor, so nothing goes on when it leaves.
-pub(super) async fn largest(State(desk): State<Arc<Desk>>, RawQuery(query): RawQuery) -> Answer {
+pub(super) async fn largest(
+    Extension(desk): Extension<Arc<Desk>>,
+    RawQuery(query): RawQuery,
+) -> Answer {
     let asked = |name| number(query.as_deref(), name).map(|number| number.unwrap_or(0).to_string());
     let (database, cursor) = (asked("database")?, asked("cursor")?);
     let select = vec![b"SELECT", database.as_bytes()];

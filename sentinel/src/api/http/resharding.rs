@@ -3,17 +3,15 @@
 use std::sync::Arc;
 
 use axum::Extension;
-use axum::extract::State;
+use axum::http::StatusCode;
 use holdfast_platform::random;
 use holdfast_proto::v1::reshard_request::Order;
-use holdfast_proto::v1::{ReshardRequest, ShardList, SlotTransfer};
+use holdfast_proto::v1::{ReshardReply, ReshardRequest, ShardList, SlotTransfer, Topology};
 use serde::Deserialize;
 
-use super::Desk;
-use super::admission::Caller;
-use super::admission::acting;
 use super::answer::done;
-use super::answer::{Answer, Body};
+use super::answer::{Answer, Body, Problem};
+use super::desk::Desk;
 use super::resizing::outcome;
 use crate::reports::jobs;
 
@@ -40,8 +38,7 @@ enum Goal {
 }
 
 pub(super) async fn begin(
-    State(desk): State<Arc<Desk>>,
-    Extension(caller): Extension<Caller>,
+    Extension(desk): Extension<Arc<Desk>>,
     Body(Resharding { order, bytes_per_second, dry_run, nonce }): Body<Resharding>,
 ) -> Answer {
     let order = Some(match order {
@@ -54,13 +51,18 @@ pub(super) async fn begin(
     });
     let nonce = nonce.unwrap_or_else(random::number);
     let request = ReshardRequest { order, bytes_per_second, dry_run, nonce, ..Default::default() };
-    let reply = acting(&desk, &caller).reshard(request).await?;
+    let reply = send(&desk, request).await?;
     if dry_run || reply.steps.is_empty() || !reply.obstacles.is_empty() {
-        return outcome(&reply.steps, &reply.obstacles, None);
+        return outcome(&desk, &reply.steps, &reply.obstacles, None);
     }
-    let metadata = desk.applied(|topology| topology.last_reshard_nonce == Some(nonce)).await?;
+    let has_begun = |topology: &Topology| {
+        let own = topology.instance(desk.instance);
+        own.map_or(topology.last_reshard_nonce, |it| it.last_reshard_nonce) == Some(nonce)
+    };
+    desk.shared.applied(has_begun).await?;
+    let metadata = desk.published().metadata;
     let job = metadata.events_after(0, 0).filter_map(jobs::of_resharding).last();
-    outcome(&reply.steps, &[], job)
+    outcome(&desk, &reply.steps, &[], job)
 }
 
 #[derive(Deserialize)]
@@ -71,27 +73,31 @@ pub(super) enum Change {
 }
 
 pub(super) async fn change(
-    State(desk): State<Arc<Desk>>,
-    Extension(caller): Extension<Caller>,
+    Extension(desk): Extension<Arc<Desk>>,
     Body(change): Body<Change>,
 ) -> Answer {
     let order = match change {
         Change::Paused(paused) => Order::Pause(paused),
         Change::BytesPerSecond(rate) => Order::Throttle(rate),
     };
-    steer(&desk, &caller, order).await
+    steer(&desk, order).await
 }
 
-pub(super) async fn abort(
-    State(desk): State<Arc<Desk>>,
-    Extension(caller): Extension<Caller>,
-) -> Answer {
-    steer(&desk, &caller, Order::Abort(true)).await
+pub(super) async fn abort(Extension(desk): Extension<Arc<Desk>>) -> Answer {
+    steer(&desk, Order::Abort(true)).await
 }
 
-async fn steer(desk: &Desk, caller: &Caller, order: Order) -> Answer {
-    acting(desk, caller)
-        .reshard(ReshardRequest { order: Some(order), ..Default::default() })
-        .await?;
+async fn steer(desk: &Desk, order: Order) -> Answer {
+    send(desk, ReshardRequest { order: Some(order), ..Default::default() }).await?;
     done()
+}
+
+async fn send(desk: &Desk, request: ReshardRequest) -> Result<ReshardReply, Problem> {
+    let is_taken = desk.shared.installation().check_no_other_resharding(desk.instance).is_err();
+    // The leader's refusal would name that instance.
+    if is_taken && desk.caller.is_limited() {
+        let text = "another instance is being resharded: try again when that is over";
+        return Err(Problem(StatusCode::CONFLICT, text.to_owned()));
+    }
+    Ok(desk.sentinels.reshard(request).await?)
 }

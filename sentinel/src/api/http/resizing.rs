@@ -3,14 +3,13 @@
 use std::sync::Arc;
 
 use axum::Extension;
-use axum::extract::{Path, State};
+use axum::extract::Path;
 use axum::http::StatusCode;
 use holdfast_proto::v1::{NodeDuty, PersistenceMode, SetPlanRequest};
 use serde::Deserialize;
 
-use super::Desk;
-use super::admission::Caller;
 use super::answer::{Answer, Body, Problem, json};
+use super::desk::Desk;
 use super::jobs::accepted;
 use crate::input;
 use crate::reports::jobs;
@@ -24,8 +23,7 @@ pub(super) struct Duty {
 }
 
 pub(super) async fn set_duty(
-    State(desk): State<Arc<Desk>>,
-    Extension(caller): Extension<Caller>,
+    Extension(desk): Extension<Arc<Desk>>,
     Path(node): Path<u64>,
     Body(asked): Body<Duty>,
 ) -> Answer {
@@ -35,10 +33,9 @@ pub(super) async fn set_duty(
         "drained" => NodeDuty::Drained,
         _ => return Err(Problem::bad("duty is serves, restarts or drained")),
     };
-    let reply =
-        desk.sentinels.acting_for(&caller.name).drain_node(node, duty, asked.dry_run).await?;
+    let reply = desk.sentinels.drain_node(node, duty, asked.dry_run).await?;
     let begins = !asked.dry_run && duty != NodeDuty::Serves;
-    outcome(&reply.steps, &reply.obstacles, begins.then(|| jobs::of_drain(node)))
+    outcome(&desk, &reply.steps, &reply.obstacles, begins.then(|| jobs::of_drain(node)))
 }
 
 /// What is left out stays as it is.
@@ -57,8 +54,7 @@ pub(super) struct Plan {
 }
 
 pub(super) async fn set_plan(
-    State(desk): State<Arc<Desk>>,
-    Extension(caller): Extension<Caller>,
+    Extension(desk): Extension<Arc<Desk>>,
     Body(Plan { name, replicas, databases, memory_bytes, memory, persistence, dry_run }): Body<
         Plan,
     >,
@@ -73,6 +69,9 @@ pub(super) async fn set_plan(
         "aof-always" => PersistenceMode::AofAlways,
         _ => return Err(Problem::bad("persistence is none, rdb, aof-everysec or aof-always")),
     };
+    if ![PersistenceMode::Unspecified, desk.spec().persistence()].contains(&mode) {
+        desk.caller.check_unlimited("change the persistence mode, which all instances share")?;
+    }
     let plan = SetPlanRequest {
         name,
         copies: replicas,
@@ -82,14 +81,19 @@ pub(super) async fn set_plan(
         dry_run,
         ..Default::default()
     };
-    let reply = desk.sentinels.acting_for(&caller.name).set_plan(plan).await?;
-    outcome(&reply.steps, &reply.obstacles, (!dry_run).then(|| jobs::PLAN.to_owned()))
+    let reply = desk.sentinels.set_plan(plan).await?;
+    outcome(&desk, &reply.steps, &reply.obstacles, (!dry_run).then(|| jobs::PLAN.to_owned()))
 }
 
-pub(super) fn outcome(steps: &[String], obstacles: &[String], job: Option<String>) -> Answer {
+pub(super) fn outcome(
+    desk: &Desk,
+    steps: &[String],
+    obstacles: &[String],
+    job: Option<String>,
+) -> Answer {
     let body = serde_json::json!({ "steps": steps, "obstacles": [] });
     match (obstacles, job) {
-        ([], Some(job)) => Ok(accepted(&job, body)),
+        ([], Some(job)) => Ok(accepted(desk, &job, body)),
         ([], None) => Ok(json(&body)),
         _ => Err(Problem(StatusCode::CONFLICT, obstacles.join("; "))),
     }
