@@ -58,10 +58,10 @@ async function until(what, check) {
 }
 
 // The one-line reply to an inline command.
-async function redis(command) {
-  const { password } = new URL((await api('connection')).uris[0]);
+async function redis(command, uri) {
+  const { username, password } = new URL(uri ?? (await api('connection')).uris[0]);
   const socket = connect(Number(PLAIN_PORT), '127.0.0.1').setEncoding('utf8');
-  socket.write(`AUTH ${password}\r\n${command}\r\n`);
+  socket.write(`AUTH ${username} ${password}\r\n${command}\r\n`);
   let replies = '';
   while (replies.split('\r\n').length < 3) replies += (await once(socket, 'data'))[0];
   socket.destroy();
@@ -200,6 +200,108 @@ test('a FLUSHALL is found, and the proposed command brings back what it removed'
   await time.fill(new Date(second).toLocaleString('sv', { timeZone: 'Europe/Berlin' }).replace(' ', 'T').replace(/:00$/, ''));
   await press('Show the command');
   await dialog.getByText(`restore --at ${new Date(second).toISOString()}`).waitFor();
+});
+
+const instanceRow = (name) => page.locator('tr', { has: page.getByRole('link', { name, exact: true }) });
+
+async function createInstance(name, size) {
+  await open('New instance');
+  await dialog.getByLabel(/^Name/).fill(name);
+  await dialog.getByLabel('Plan').selectOption('business');
+  await dialog.getByLabel(/^Size/).fill(size);
+  await press('Create');
+}
+
+test('room is made for an instance, and creating it ends in its URI', async () => {
+  assert.equal(await page.getByLabel('Instance', { exact: true }).count(), 0);
+  await picture('only-default');
+  await page.getByRole('link', { name: 'Add an instance' }).click();
+  await createInstance('store', '32mb');
+  assert.match(await refusal(), /`default` reserves/);
+  await picture('no-room');
+  await press('Cancel');
+  await open('Resize default');
+  await dialog.getByLabel(/^Size/).fill('128mb');
+  await press('Preview');
+  await press('Confirm');
+  await instanceRow('default').getByText('of 128 MiB').waitFor();
+  await createInstance('My Store', '32mb');
+  assert.match(await refusal(), /lower-case letters/);
+  await dialog.getByLabel(/^Name/).fill('store');
+  await press('Create');
+  await page.context().grantPermissions(['clipboard-read', 'clipboard-write']);
+  await dialog.getByRole('button', { name: 'Copy' }).first().click();
+  await dialog.getByRole('button', { name: 'Copied' }).waitFor();
+  const uri = await page.evaluate(() => navigator.clipboard.readText());
+  assert.match(uri, /^rediss:\/\/store\.default:/);
+  await picture('created');
+  await press('Done');
+  assert.equal(await redis('SET of-the-store 1', uri), '+OK');
+  assert.equal(await redis('EXISTS of-the-store'), ':0');
+  await instanceRow('store').getByText('healthy').waitFor();
+  await picture('instances');
+  await page.setViewportSize({ width: 320, height: 700 });
+  assert.ok(await page.evaluate(() => document.documentElement.scrollWidth <= innerWidth));
+  await picture('instances-narrow');
+});
+
+test('the pages are those of the chosen instance, also after a reload', async () => {
+  await go('access');
+  await page.getByLabel('Change till').waitFor();
+  await page.getByLabel('Instance', { exact: true }).selectOption('store');
+  await page.waitForURL(`${DASHBOARD}/?instance=store#/access`);
+  await open('New user');
+  await dialog.getByLabel('Name').fill('cashier');
+  await press('Create');
+  await closed();
+  await page.reload();
+  await page.getByLabel('Change cashier').waitFor();
+  assert.equal(await page.getByLabel('Change till').count(), 0);
+  assert.ok(!(await api('users')).some((user) => user.name === 'cashier'));
+  for (const name of ['Topology', 'Slots', 'Events', 'Slow log', 'Backups', 'Settings', 'Overview']) {
+    await page.locator('nav').getByRole('link', { name }).click();
+    await until('opened', async () => (await page.title()).endsWith(`${name} – store – Holdfast`));
+    await until('loaded', async () => (await page.locator('main p.quiet', { hasText: /^…$/ }).count()) === 0);
+    assert.deepEqual(await page.getByRole('alert').allInnerTexts(), [], name);
+    await picture(`store-${name}`);
+  }
+  assert.equal(await page.locator('.figures dt:text-is("Keys") + dd').innerText(), '1');
+});
+
+test('an operator who is limited to an instance lands there, and is offered nothing else', async () => {
+  await go('access');
+  await open('New operator');
+  await dialog.getByLabel(/^Name/).fill('store-team');
+  await dialog.getByLabel('Role').selectOption('cluster-admin');
+  await dialog.getByLabel('Only these instances').fill('store');
+  await press('Create');
+  const address = await dialog.locator('code').last().innerText();
+  await page.getByText('cluster-admin of store').waitFor();
+  await page.goto('about:blank');
+  await page.goto(address);
+  await page.waitForURL(`${DASHBOARD}/?instance=store#/`);
+  await page.locator('nav').getByRole('link', { name: 'Topology' }).click();
+  await page.getByRole('button', { name: 'Change plan' }).waitFor();
+  assert.equal(await page.getByRole('button', { name: 'Drain' }).count(), 0);
+  await page.goto(`${DASHBOARD}/?instance=default#/access`);
+  await page.getByRole('alert').getByText('no instance “default” that you may use').waitFor();
+  await instanceRow('store').waitFor();
+  assert.deepEqual([await page.locator('tbody tr').count(), await page.locator('main button').count()], [1, 0]);
+  await picture('limited');
+});
+
+test('an instance is deleted from its own pages, after a warning and a last backup', async () => {
+  await page.goto(`${DASHBOARD}/?instance=store#/instances`);
+  await open('Delete store');
+  await press('Delete');
+  await dialog.getByText('after a last backup').waitFor();
+  await press('Force');
+  await dialog.getByText('holdfast create store --from').waitFor();
+  await page.getByText('There is no instance “store”').waitFor();
+  await picture('deleted');
+  await press('Done');
+  await instanceRow('default').getByRole('link').click();
+  await page.getByRole('link', { name: 'Add an instance' }).waitFor();
 });
 
 test('a plan says what it changes; a drained node stays so over a restart, and is removed', async () => {
