@@ -59,6 +59,8 @@ pub struct NodeView {
     pub level: u32,
     /// By ascending shard.
     pub replicas: Vec<v1::ReplicaStatus>,
+    /// In the view of one instance: how many replicas of others it has.
+    pub foreign_replicas: usize,
     /// It takes orders from sentinels at other addresses.
     pub follows_others: bool,
     /// It hears this sentinel, and gets no changes from any.
@@ -171,6 +173,7 @@ impl NodeView {
             reported: BTreeMap::new(),
             outdated: BTreeMap::new(),
             unsettled: BTreeMap::new(),
+            foreign_replicas: 0,
         }
     }
 
@@ -218,13 +221,17 @@ impl NodeView {
     /// Marks the primaries that have missed moves of slots: their folders were put back, and no sentinel remembered.
     /// Likewise those that are in one which the sentinels have forgotten.
     fn note_slots(&mut self, former: Option<&Self>, topology: &v1::Topology) {
-        for status in self.replicas.iter_mut().filter(|s| s.serving && topology.slot_move.is_none())
-        {
+        let resharded = topology.resharding.as_ref().map(|it| it.instance);
+        for status in self.replicas.iter_mut().filter(|status| status.serving) {
             let Some(shard) = topology.shard(status.shard()) else {
                 continue;
             };
+            let may_move = resharded.is_none_or(|instance| instance == shard.instance);
+            if may_move && topology.slot_move.is_some() {
+                continue;
+            }
             if status.in_move {
-                let key = (shard.id, topology.last_move_id);
+                let key = (shard.id, if may_move { topology.last_move_id } else { 0 });
                 let since =
                     *former.and_then(|it| it.unsettled.get(&key)).unwrap_or(&self.last_reply);
                 status.forgotten_move = self.last_reply >= since + SETTLED_WITHIN;
@@ -271,6 +278,8 @@ impl ClusterView {
             reported: node.reported.clone(),
             outdated: BTreeMap::new(),
             unsettled: BTreeMap::new(),
+            foreign_replicas: node.replicas.len()
+                - shards().map(|shard| node.replicas_of(shard).count()).sum::<usize>(),
             ..*node
         };
         Self {
@@ -333,6 +342,7 @@ impl ClusterView {
             reported: BTreeMap::new(),
             outdated: BTreeMap::new(),
             unsettled: BTreeMap::new(),
+            foreign_replicas: 0,
         };
         view.replicas.sort_by_key(|status| status.shard);
         let others = self.nodes.iter().filter(|(id, _)| id.0 != reply.node);

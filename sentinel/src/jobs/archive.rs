@@ -114,8 +114,10 @@ impl Archivist {
                 if archived == 0 { 0 } else { replica.applied_index.saturating_sub(archived) }
             };
             let all: u64 = node.replicas.iter().map(kept).sum();
-            if all > info.memory_bytes / MEMORY_BYTES_PER_ENTRY / 4 {
-                let share = all / node.replicas.len() as u64;
+            // Each instance has its replicas' part of what the node keeps.
+            let (own, foreign) = (node.replicas.len() as u64, node.foreign_replicas as u64);
+            if all * (own + foreign) > info.memory_bytes / MEMORY_BYTES_PER_ENTRY / 4 * own {
+                let share = all / own;
                 let large = node.replicas.iter().filter(|replica| kept(replica) >= share);
                 crowding.extend(large.map(v1::ReplicaStatus::shard));
             }
@@ -292,8 +294,11 @@ fn event(kind: &str, order: &Order, text: String) -> Command {
 fn enough_bytes(view: &ClusterView, shard: &v1::ShardInfo) -> u64 {
     let nodes = shard.replicas.iter().filter_map(|replica| view.nodes.get(&replica.node()));
     let known = nodes.filter(|node| node.disk_left_bytes > 0);
-    let shares =
-        known.map(|node| node.disk_left_bytes / DISK_PART / node.replicas.len().max(1) as u64);
+    let shares = known.map(|node| {
+        node.disk_left_bytes
+            / DISK_PART
+            / (node.replicas.len() + node.foreign_replicas).max(1) as u64
+    });
     shares.fold(ENOUGH_BYTES, u64::min).max(ENOUGH_BYTES_MIN)
 }
 
@@ -425,6 +430,19 @@ mod tests {
         archivist.answered(ms(100), 7, &order, Ok(reply(50)));
         for (applied_index, orders) in [(100_000, 0), (110_000, 1)] {
             status_mut(&mut view, 3).applied_index = applied_index;
+            assert_eq!(archivist.step(ms(1_000), MINUTE, &view).len(), orders);
+        }
+    }
+
+    #[test]
+    fn an_instance_has_only_its_part_of_what_a_node_keeps() {
+        let (mut archivist, mut view) = (Archivist::default(), view());
+        topology_mut(&mut view).nodes[2].memory_bytes = 150 << 20;
+        let order = only(archivist.step(ms(0), MINUTE, &view));
+        archivist.answered(ms(100), 7, &order, Ok(reply(50)));
+        status_mut(&mut view, 3).applied_index = 11_000;
+        for (foreign_replicas, orders) in [(0, 0), (9, 1)] {
+            view.nodes.get_mut(&NodeId(3)).unwrap().foreign_replicas = foreign_replicas;
             assert_eq!(archivist.step(ms(1_000), MINUTE, &view).len(), orders);
         }
     }

@@ -14,6 +14,7 @@ use holdfast_proto::ids::{InstanceId, ShardId};
 use holdfast_proto::instance::{INSTANCES_MAX, check_name};
 use holdfast_proto::v1;
 use holdfast_proto::v1::access_change::Step;
+use std::collections::BTreeMap;
 use std::mem::{swap, take};
 
 impl Metadata {
@@ -43,6 +44,29 @@ impl Metadata {
         let others = self.instances.iter().map(|(id, state)| (InstanceId(*id), &state.backups));
         let all = others.chain([(InstanceId::DEFAULT, &self.backups)]);
         all.filter(|(_, backups)| backups.under_way().is_some()).map(|(id, _)| id)
+    }
+
+    /// Whether the settings, users or backups of an instance may differ from those in `earlier`, or the nodes.
+    pub(crate) fn has_news_for(&self, id: InstanceId, earlier: &Self) -> bool {
+        let Some((now, before)) = self.topology().zip(earlier.topology()) else { return true };
+        id == InstanceId::DEFAULT
+            || now.instance(id) != before.instance(id)
+            || self.instances.get(&id.0) != earlier.instances.get(&id.0)
+            || now.nodes != before.nodes
+    }
+
+    /// The end of a text for people, if [`keep_secrets`] has locked instances.
+    pub(crate) fn locked_note(&self) -> String {
+        let instances = self.topology().into_iter().flat_map(|topology| &topology.instances);
+        let locked = instances
+            .filter(|it| it.spec.as_ref().is_some_and(|spec| spec.users == locked_users()));
+        match locked.map(|it| it.name.as_str()).collect::<Vec<_>>().join(", ") {
+            names if names.is_empty() => names,
+            names => format!(
+                ". `holdfast --instance NAME restore --config-only` or `auth rotate` unlocks the instances that have lost their \
+                 users: {names}"
+            ),
+        }
     }
 
     /// Which instance a command is about that does not say so. `None`: the installation, or its only instance.
@@ -274,11 +298,15 @@ pub(super) fn keep_secrets(heard: &mut v1::Topology, own: &v1::Topology) {
             let own = own.spec_of(id).cloned().unwrap_or_default();
             (spec.password, spec.users) = (own.password, own.users);
         } else {
-            let mut locked = User::with_password("");
-            locked.apply("resetpass").expect("it is a rule");
-            spec.users = [("default".to_owned(), locked.describe())].into();
+            spec.users = locked_users();
         }
     }
+}
+
+fn locked_users() -> BTreeMap<String, String> {
+    let mut locked = User::with_password("");
+    locked.apply("resetpass").expect("it is a rule");
+    [("default".to_owned(), locked.describe())].into()
 }
 
 #[cfg(test)]

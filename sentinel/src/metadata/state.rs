@@ -298,7 +298,8 @@ impl Metadata {
         };
         let text = format!(
             "{what}: they are reseeded from the nodes' topology, {shards} shard(s) on {nodes} node(s). Users and passwords are \
-             those of {users} again, and later backups are known only to their store"
+             those of {users} again, and later backups are known only to their store{}",
+            self.locked_note()
         );
         self.event("sentinels-reminded", 0, 0, text);
         Ok(Outcome::Done)

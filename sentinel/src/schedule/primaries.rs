@@ -3,7 +3,7 @@
 //!
 //! Always by planned transfers, one at a time, and only in a cluster that has been quiet for a while.
 
-use holdfast_proto::ids::{NodeId, RaftId, ShardId};
+use holdfast_proto::ids::{InstanceId, NodeId, RaftId, ShardId};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
@@ -105,6 +105,8 @@ pub enum NoTransfer {
 #[derive(Debug, Default)]
 pub struct Balancer {
     last_move: Option<Duration>,
+    /// The instances with a move that is less than [`MOVE_INTERVAL`] ago, and when.
+    resting: BTreeMap<InstanceId, Duration>,
     quiet_since: Option<Duration>,
     paused_until: Duration,
     /// Transfers for the sake of balance since there was one.
@@ -182,7 +184,14 @@ impl Balancer {
             view.shard(shard).is_some() && view.serving(shard).is_none_or(|it| it.node == from)
         });
         // One that is refused again and again goes last; and if it needs no rest itself, it costs the others none.
-        let due = away_from_trouble(view).filter(|transfer| rested || waited_for(transfer));
+        self.resting.retain(|_, at| now < *at + MOVE_INTERVAL);
+        let instance = |transfer: &Transfer| {
+            view.shard(transfer.shard).map_or_default(v1::ShardInfo::instance)
+        };
+        // No instance stays in trouble for the rest of another.
+        let others_rest =
+            |it: &Transfer| !self.resting.is_empty() && !self.resting.contains_key(&instance(it));
+        let due = away_from_trouble(view).filter(|it| rested || waited_for(it) || others_rest(it));
         let urgent =
             due.min_by_key(|transfer| self.tried.get(&name(transfer)).map(|it| it.last_at));
         let is_repeated = urgent.is_some_and(|it| self.tried.contains_key(&name(&it)));
@@ -191,6 +200,7 @@ impl Balancer {
             urgent.or_else(|| if settled && rested { self.balance(now, view) } else { None })?;
         if !(is_repeated && waited_for(&next)) {
             self.last_move = Some(now);
+            self.resting.insert(instance(&next), now);
         }
         self.moved = Some((next.shard, next.to_node));
         Some(next)

@@ -59,6 +59,8 @@ pub(crate) struct Sentinel {
     pub(crate) reminder: Reminder,
     /// [`Observer::is_behind`].
     pub(crate) is_behind: watch::Sender<bool>,
+    /// Held during a drill, which takes much of a node's memory.
+    pub(crate) drilling: tokio::sync::Mutex<()>,
     observer: Mutex<Observer>,
     operators: Mutex<BTreeMap<u64, Waiting>>,
     last_ticket: AtomicU64,
@@ -88,6 +90,7 @@ impl Sentinel {
             group,
             sight,
             stepped: Notify::new(),
+            drilling: Default::default(),
             reminder: Reminder::default(),
             is_behind: watch::Sender::new(false),
             operators: Mutex::default(),

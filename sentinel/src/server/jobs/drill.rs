@@ -37,6 +37,9 @@ impl Job for Drills {
         let Some((id, node)) = due(instance, group).and_then(|id| Some((id, node()?))) else {
             return Next::Within(LOOK_EVERY);
         };
+        let Ok(_turn) = instance.sentinel.drilling.try_lock() else {
+            return Next::After(LOOK_EVERY);
+        };
         match instance.sentinel.orders.verify_backup(&node, instance.id, &id).await {
             Ok(v1::VerifyBackupReply { damage }) => {
                 *self = Self::default();

@@ -4,6 +4,7 @@
 
 use crate::raft::group::Published;
 use crate::server::instance::Instance;
+use holdfast_proto::ids::InstanceId;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -25,20 +26,26 @@ pub(super) trait Job<Context = Arc<Instance>>: Default + Send + 'static {
 pub(super) enum Next {
     /// After this pause.
     After(Duration),
-    /// After this pause, or as soon as the metadata change.
+    /// After this pause, or as soon as the instance's settings, users or backups change.
     Within(Duration),
-    /// When the metadata change.
+    /// When they change.
     OnChange,
 }
 
 pub(super) fn spawn<J: Job>(instance: &Arc<Instance>, tasks: &mut JoinSet<Option<()>>) {
     let view = |instance: &Arc<Instance>, _| instance.published();
-    tasks.spawn(run::<J, _>(Arc::clone(instance), instance.sentinel.group.watch(), view));
+    tasks.spawn(run::<J, _>(
+        Arc::clone(instance),
+        instance.id,
+        instance.sentinel.group.watch(),
+        view,
+    ));
 }
 
 /// Returns when the metadata group's thread has ended. `view` gives the job's part of what is published.
 async fn run<J: Job<C>, C>(
     context: C,
+    id: InstanceId,
     mut published: watch::Receiver<Published>,
     view: fn(&C, Published) -> Published,
 ) -> Option<()> {
@@ -51,6 +58,9 @@ async fn run<J: Job<C>, C>(
             if has_ended(&group) {
                 break job.end(&context);
             }
+            let seen = Arc::clone(&group.metadata);
+            let has_news =
+                |group: &Published| has_ended(group) || group.metadata.has_news_for(id, &seen);
             let group = view(&context, group);
             match job.step(&context, &group).await {
                 Next::After(pause) => tokio::select! {
@@ -58,13 +68,22 @@ async fn run<J: Job<C>, C>(
                     () = sleep(pause) => {}
                 },
                 Next::Within(pause) => tokio::select! {
-                    changed = published.changed() => changed.ok()?,
+                    changed = next_with(&mut published, has_news) => changed?,
                     () = sleep(pause) => {}
                 },
-                Next::OnChange => published.changed().await.ok()?,
+                Next::OnChange => next_with(&mut published, has_news).await?,
             }
         }
     }
+}
+
+/// Waits for a change after which this holds.
+async fn next_with(
+    published: &mut watch::Receiver<Published>,
+    holds: impl Fn(&Published) -> bool,
+) -> Option<()> {
+    published.changed().await.ok()?;
+    published.wait_for(holds).await.ok().map(drop)
 }
 
 #[cfg(test)]
@@ -92,7 +111,8 @@ mod tests {
     async fn a_job_runs_while_this_sentinel_leads_and_begins_anew_in_each_term() {
         let (published, receiver) = watch::channel(Published::default());
         let (told, mut steps) = unbounded_channel();
-        let runner = tokio::spawn(run::<Counter, _>(told, receiver, |_, group| group));
+        let runner =
+            tokio::spawn(run::<Counter, _>(told, InstanceId::DEFAULT, receiver, |_, group| group));
         for (term, leads, expected) in [
             (1, false, &[][..]),
             (2, true, &[(2, 1)]),

@@ -384,16 +384,19 @@ impl Disk {
         };
         metadata.begin_anew();
         // Slots may have moved since its first parts were stored.
-        if let Some(number) = metadata.backups().under_way().map(|backup| backup.number) {
+        for instance in metadata.backing_up().collect::<Vec<_>>() {
+            let running =
+                metadata.view(instance).and_then(|own| Some(own.backups().under_way()?.number));
+            let Some(number) = running else { continue };
             let error = "the sentinels' group was reseeded".to_owned();
             let step = Some(BackupStep::End(EndBackup { number, error }));
-            let command = Some(Command::Backup(BackupChange { step }));
+            let command = Some(Command::Backup(BackupChange { step }).of_instance(instance));
             let _ = metadata.apply(&LogRecord { time_ms: now_ms, command, ..Default::default() });
         }
         let text = "the sentinels' group was reseeded by an operator, from the data of sentinel";
         let event = RecordEvent {
             kind: "sentinels-refounded".to_owned(),
-            text: format!("{text} {}: {nodes}", sentinel_of(own)),
+            text: format!("{text} {}: {nodes}{}", sentinel_of(own), metadata.locked_note()),
             ..Default::default()
         };
         let command = Some(Command::RecordEvent(event));
