@@ -4,6 +4,7 @@ use crate::cluster::ClusterAccess;
 use crate::deployment::files;
 use crate::operator::access::operators;
 use holdfast_platform::text_file;
+use holdfast_proto::v1::access_change::Step;
 use std::path::Path;
 
 /// In the data folder.
@@ -18,10 +19,11 @@ pub(crate) async fn token(data_dir: &Path, access: &ClusterAccess) -> anyhow::Re
     }
     let token = files::random_hex::<32>();
     files::write_secret(&path, token.as_bytes())?;
-    let created = operators::create(access.client(), NAME, "cluster-admin", &token, 0).await;
+    let operator = operators::new(NAME, "cluster-admin", &token, 0);
+    let created = access.client().change_access(Step::CreateOperator(operator)).await;
     if created.is_err() {
         // So that the next start tries again.
         let _ = std::fs::remove_file(&path);
     }
-    created.map(|()| token)
+    Ok(created.map(|_| token)?)
 }

@@ -84,6 +84,20 @@ impl Recovery {
         if let Some(stored) = stored.as_mut().filter(|_| !cluster.is_default()) {
             stored.operators.clear();
         }
+        // A limit names instances by numbers, which in another installation are those of others.
+        if let Some(stored) = &mut stored
+            && stored.operators.iter().any(|operator| !operator.instances.is_empty())
+            && !state.is_of(&cluster.access()?.topology().await?)
+        {
+            let limited =
+                stored.operators.extract_if(.., |operator| !operator.instances.is_empty());
+            report.not_restored.extend(limited.map(|it| {
+                format!(
+                    "operator {}: it was limited to instances; create it again with --only",
+                    it.name
+                )
+            }));
+        }
         Ok(Self { stored, report })
     }
 

@@ -6,10 +6,9 @@ use crate::operator::span;
 use crate::output::say;
 use holdfast_platform::clock;
 use holdfast_proto::acl;
-use holdfast_proto::sentinel_client::SentinelClient;
 use holdfast_proto::v1::Operator;
 use holdfast_proto::v1::access_change::Step;
-use holdfast_sentinel::metadata::access::{role, role_name};
+use holdfast_sentinel::metadata::access::{limit_of, limited, role, role_name};
 use holdfast_sentinel::reports;
 use holdfast_sentinel::time::date_and_time;
 
@@ -29,24 +28,39 @@ pub(crate) enum OperatorsCommand {
         /// How long the token is good: `12h`, `90d`, or `always`.
         #[arg(long = "for", value_name = "TIME", default_value = "90d", value_parser = span::parse)]
         span: span::Span,
+        /// Limit it to these instances, with commas between them.
+        #[arg(long, value_name = "INSTANCES", value_delimiter = ',')]
+        only: Vec<String>,
     },
     /// Delete an operator and revoke its token.
     Delete { name: String },
 }
 
 pub(crate) async fn run(command: &OperatorsCommand, cluster: &ClusterArgs) -> anyhow::Result<()> {
-    let access = cluster.access()?;
+    let access = cluster.installation()?;
     match command {
         OperatorsCommand::List => {
             let reply = access.client().access().await?;
             let now_ms = clock::wall_ms();
+            let topology = access.topology().await?;
             if cluster.json {
-                say!("{}", serde_json::Value::from(reports::operators(&reply, now_ms)));
+                let mut shown = reports::operators(&reply, now_ms);
+                for (shown, operator) in shown.iter_mut().zip(&reply.operators) {
+                    if let Some(names) = limit_of(operator, &topology) {
+                        shown["instances"] = names.into();
+                    }
+                }
+                say!("{}", serde_json::Value::from(shown));
                 return Ok(());
             }
             let mut table = crate::output::table(["operator", "role", "until (UTC)"]);
             for operator in &reply.operators {
-                let role = role_name(operator.role()).to_owned();
+                let mut role = role_name(operator.role()).to_owned();
+                match limit_of(operator, &topology).as_deref() {
+                    None => {}
+                    Some([]) => role += " of deleted instances",
+                    Some(names) => role += &format!(" of {}", names.join(", ")),
+                }
                 table.add_row([
                     operator.name.clone(),
                     role,
@@ -55,10 +69,15 @@ pub(crate) async fn run(command: &OperatorsCommand, cluster: &ClusterArgs) -> an
             }
             say!("{table}");
         }
-        OperatorsCommand::Create { name, role, span } => {
+        OperatorsCommand::Create { name, role, span, only } => {
             let token = random_hex::<32>();
             let expires_ms = span.after(access.client().time_ms(clock::wall_ms()).await?);
-            create(access.client(), name, role, &token, expires_ms).await?;
+            let operator =
+                limited(new(name, role, &token, expires_ms), &access.topology().await?, only);
+            access
+                .client()
+                .change_access(Step::CreateOperator(operator.map_err(anyhow::Error::msg)?))
+                .await?;
             if cluster.json {
                 let value = serde_json::json!({ "name": name, "role": role, "token": token });
                 say!("{value}");
@@ -85,20 +104,12 @@ pub(crate) async fn run(command: &OperatorsCommand, cluster: &ClusterArgs) -> an
 }
 
 /// The sentinels only learn the token's hash.
-pub(crate) async fn create(
-    sentinels: &SentinelClient,
-    name: &str,
-    role_name: &str,
-    token: &str,
-    expires_ms: u64,
-) -> anyhow::Result<()> {
-    let operator = Operator {
+pub(crate) fn new(name: &str, role_name: &str, token: &str, expires_ms: u64) -> Operator {
+    Operator {
         name: name.to_owned(),
         role: role(role_name).unwrap_or_default().into(),
         token_sha256: acl::hash(token.as_bytes()),
         expires_ms,
         ..Operator::default()
-    };
-    sentinels.change_access(Step::CreateOperator(operator)).await?;
-    Ok(())
+    }
 }
