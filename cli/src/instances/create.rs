@@ -100,7 +100,7 @@ pub(crate) async fn run(args: &CreateArgs, installation: &ClusterArgs) -> anyhow
             })
         }
         Err(error) => Err(match access.client().delete_instance(request.uuid).await {
-            Ok(()) => anyhow!("{error:#}\nNothing is left of {name}: the same command starts over"),
+            Ok(()) => anyhow!("{error:#}\nNothing is left of {name}: you can start over"),
             Err(_) => anyhow!(
                 "{error:#}\nIf `holdfast list` shows {name} later, run `holdfast delete {name}` and start over"
             ),
@@ -193,9 +193,13 @@ async fn fill(
             .context("set the co-location rules")?;
     }
     let own = present_spec(cluster).await?;
-    let keys = restore::into_new(cluster, &origin.source, &state).await.with_context(|| {
+    let keys = restore::into_new(cluster, &origin.source, &state).await.map_err(|error| {
+        // Advice about `maxmemory` cannot be followed in an instance that is deleted again.
+        if !format!("{error:#}").contains("maxmemory") {
+            return error.context(format!("load {}", state.name));
+        }
         let memory = memory_text(ClusterSettings::of(&own).maxmemory);
-        format!("load {} into {memory} (--memory gives more)", state.name)
+        anyhow!("{} does not fit into {memory}, of which each shard has an equal share: give more with --memory", state.name)
     })?;
     let mut settings = settings_like(&origin.spec, &own, has_plan);
     settings.insert(REQUIREPASS.to_owned(), password.to_owned());
