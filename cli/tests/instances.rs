@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used)] // Helpers of tests are tests.
 
 use crate::clusters::{self, options, soon};
-use crate::content::{call, content, populate, texts};
+use crate::content::{call, content, texts};
 use holdfast_chaos_tests::harness::Cluster;
 use holdfast_cli::client::{ClientTls, Connection, Uri};
 use holdfast_platform::clock;
@@ -58,6 +58,22 @@ pub(crate) async fn open(cluster: &Cluster, uri: &str) -> Connection {
 
 pub(crate) async fn reply(connection: &mut Connection, line: &str) -> String {
     texts(&call(connection, &words(line)).await).join(" ")
+}
+
+/// Keys for every shard, two databases and a function.
+async fn populate(connection: &mut Connection) {
+    let pairs: Vec<_> = (0..40).map(|number| format!("key:{number} {number}")).collect();
+    for line in [
+        "SELECT 3",
+        "RPUSH list a b",
+        "SET later 1 PXAT 2999999999999",
+        "SELECT 0",
+        &format!("MSET {}", pairs.join(" ")),
+    ] {
+        reply(connection, line).await;
+    }
+    let library = "#!lua name=lib\nredis.register_function('answer', function() return 42 end)";
+    call(connection, &["FUNCTION", "LOAD", library]).await;
 }
 
 /// One field of each instance.
@@ -156,6 +172,18 @@ async fn verbs_act_on_the_instance_that_they_name() {
         soon(line, async || try_open(&cluster, &uri).await.is_ok()).await;
     }
     assert_eq!(ask(&cluster, "users list").await.as_array().unwrap().len(), 1);
+    ask(&cluster, "operators create ann --only shop").await;
+    assert_eq!(
+        ask(&cluster, "operators list")
+            .await
+            .as_array()
+            .unwrap()
+            .iter()
+            .find(|it| it["name"] == "ann")
+            .unwrap()["instances"],
+        json!(["shop"])
+    );
+    assert_refused(&cluster, "operators create bob --only nobody", "no instance").await;
     let events = clusters::run(&cluster.folder, &["events"]).await.stdout;
     assert!(String::from_utf8(events).unwrap().contains("instance shop: settings changed"));
 
@@ -249,8 +277,6 @@ async fn an_instance_is_cloned_and_comes_back_after_its_deletion() {
     let (_folder, cluster) = installation(1).await;
     let uri = create(&cluster, "shop --memory 24mb --shards 2").await;
     ask(&cluster, "--instance shop parameters set timeout=700 backup-log-interval=1").await;
-    clusters::run(&cluster.folder, &["--instance", "shop", "colocation", "set", "prefix job:"])
-        .await;
     let mut shop = open(&cluster, &uri).await;
     populate(&mut shop).await;
     let early = content(&mut shop).await;
@@ -268,11 +294,13 @@ async fn an_instance_is_cloned_and_comes_back_after_its_deletion() {
         assert_eq!(&content(&mut client).await, expected, "{line}");
         assert_eq!(reply(&mut client, "FCALL answer 0").await, "42");
         assert_eq!(reply(&mut client, "CONFIG GET timeout").await, "timeout 700");
-        let rules = ask(&cluster, &format!("--instance {} colocation show", words(line)[0])).await;
-        assert_eq!(rules[0]["prefix"], "job:");
     };
     assert_like_shop(&format!("then --from shop --at {moment} --shards 1"), &early, 1).await;
     assert_like_shop("now --from shop", &late, 2).await;
+    let rule = ["--instance", "then", "colocation", "set", "prefix key:"];
+    assert!(clusters::run(&cluster.folder, &rule).await.status.success());
+    assert_like_shop("ruled --from then --shards 2", &early, 2).await;
+    assert_eq!(ask(&cluster, "--instance ruled colocation show").await[0]["prefix"], "key:");
 
     call(&mut shop, &["SET", "last", "word"]).await;
     let last = content(&mut shop).await;
@@ -319,7 +347,7 @@ async fn a_clone_that_fails_is_gone_and_one_that_is_killed_admits_nobody() {
     assert_refused(
         &cluster,
         &format!("create copy --from shop --backup {backup} --memory 4mb"),
-        "Nothing is left of copy",
+        "give more with --memory\nNothing is left of copy",
     )
     .await;
     assert_eq!(listed(&cluster, "name").await, json!(["default", "shop"]));

@@ -67,7 +67,11 @@ async fn walk(cluster: &Cluster, walker: &str, holder: &str) {
 async fn mark(holder: &mut Connection) -> String {
     reply(holder, "CONFIG SET slowlog-log-slower-than 0 slowlog-max-len 10000").await;
     for line in [
+        // It may have walked before.
         "FLUSHALL",
+        "CONFIG RESETSTAT",
+        "SLOWLOG RESET",
+        "ACL LOG RESET",
         "CLIENT SETNAME *",
         "SET * *",
         "SET string *",
