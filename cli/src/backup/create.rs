@@ -50,6 +50,15 @@ pub(super) async fn run(args: &CreateArgs, cluster: &ClusterArgs) -> anyhow::Res
     Ok(())
 }
 
+/// An instance has one backup at a time.
+pub(crate) async fn await_turn(cluster: &ClusterArgs) -> anyhow::Result<()> {
+    let access = cluster.access()?;
+    while access.backups().await?.backups.iter().any(|backup| backup.ended_ms == 0) {
+        tokio::time::sleep(PAUSE_MAX).await;
+    }
+    Ok(())
+}
+
 /// Has a backup made and waits for it.
 pub(crate) async fn make(cluster: &ClusterArgs) -> anyhow::Result<Backup> {
     let access = cluster.access()?;

@@ -70,6 +70,10 @@ pub(super) async fn prune(
         moments: settings.backup_log_interval > 0,
     };
     let cluster_id = cluster.backups_id()?;
+    ensure!(
+        source.cluster_id.as_ref().is_none_or(|id| *id == cluster_id),
+        "`prune` goes by an instance's settings, so choose it with --instance; `backup delete NAME --of ID` removes other backups"
+    );
     let now_ms = cluster.access()?.client().time_ms(now_ms()).await?;
     let damage = cluster.access()?.status().await?.backups.unwrap_or_default().damage;
     ensure!(

@@ -68,17 +68,20 @@ pub(crate) struct Source {
 impl Source {
     pub(crate) fn open(args: &StoreArgs, cluster: &ClusterArgs) -> anyhow::Result<Self> {
         let config = args.config(cluster)?;
-        let own = cluster.backups_id().ok().filter(|_| args.from.is_none());
+        let own =
+            cluster.backups_id().ok().filter(|_| args.from.is_none() || !cluster.is_default());
         let cluster_id = args.of.clone().or(own);
         Ok(Self { store: Store::open(&config)?, key_file: config.key_file, cluster_id })
     }
 
     /// For a restore into the cluster `own` that names no cluster. Another one's backup is taken only if the operator has named
     /// that backup or its store: the cluster's own store may also have those of clusters that were deleted on purpose.
+    /// With instances a backup's name is not enough, as it may be a neighbour's.
     pub(crate) async fn for_successor(
         mut self,
         args: &StoreArgs,
         own: &str,
+        has_instances: bool,
         backup: Option<&str>,
     ) -> anyhow::Result<Self> {
         if args.of.is_some() {
@@ -92,6 +95,9 @@ impl Source {
         others.retain(|cluster| cluster != own);
         match (&others[..], backup) {
             ([], _) => {}
+            (_, Some(name)) if has_instances => bail!(
+                "this instance has no backup {name}: choose the instance with --instance, or whose backup it is with --of"
+            ),
             (_, Some(_)) => self.cluster_id = None,
             ([only], None) if args.from.is_some() => {
                 eprintln!("holdfast: taking the backups of cluster {only}");

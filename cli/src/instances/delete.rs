@@ -64,9 +64,17 @@ pub(crate) async fn run(args: &DeleteArgs, installation: &ClusterArgs) -> anyhow
         "{}nothing was done yet. To go on: holdfast delete {name}{option} --yes {name}",
         if cluster.json { has + "; " } else { String::new() }
     );
-    let backup = if backs_up { Some(last_backup(&cluster).await?) } else { None };
-    let deleted = installation.access()?.client().delete_instance(hex::decode(&id)?.into()).await;
-    deleted.with_context(|| format!("`holdfast list` shows whether {name} is deleted"))?;
+    let (sentinels, uuid) = (installation.access()?, hex::decode(&id)?);
+    let delete = async {
+        let deleted = sentinels.client().delete_instance(uuid.into()).await;
+        deleted.with_context(|| format!("`holdfast list` shows whether {name} is deleted"))
+    };
+    let backup = if backs_up {
+        Some(after_last_backup(&cluster, delete).await?)
+    } else {
+        delete.await?;
+        None
+    };
 
     let restore = backup.as_ref().map(|_| format!("holdfast create {name} --from {id}"));
     if cluster.json {
@@ -94,31 +102,43 @@ async fn count_clients(cluster: &ClusterArgs) -> Option<u64> {
     ask_proxies(cluster, &["CLIENT", "LIST"]).await.into_iter().map(count).reduce(|a, b| a + b)
 }
 
-/// Its name. Writes wait meanwhile: one that was acknowledged during the backup would be in none.
-async fn last_backup(cluster: &ClusterArgs) -> anyhow::Result<String> {
+/// Returns the backup's name. Writes wait until the end: one that was acknowledged after the backup's start would be in none.
+async fn after_last_backup(
+    cluster: &ClusterArgs,
+    delete: impl Future<Output = anyhow::Result<()>>,
+) -> anyhow::Result<String> {
+    const NO_BACKUP: &str =
+        "nothing is deleted, as there is no last backup (--no-backup does without)";
+    create::await_turn(cluster).await.context(NO_BACKUP)?;
     let mut stop = StopSignal::new()?;
-    let pause = async || ask_proxies(cluster, &["CLIENT", "PAUSE", PAUSE_MS, "WRITE"]).await;
-    if pause().await.is_empty() {
-        eprintln!(
-            "holdfast: no proxy is reached, so writes go on; those during the last backup are not in it"
-        );
-    }
+    let pause = async || {
+        let paused = ask_proxies(cluster, &["CLIENT", "PAUSE", PAUSE_MS, "WRITE"]).await;
+        ensure!(!paused.is_empty(), "not all proxies are reached to pause the writes");
+        Ok(())
+    };
     let renew = async {
         loop {
             tokio::time::sleep(PAUSE_RENEWAL).await;
-            pause().await;
+            pause().await?;
         }
     };
-    let made = tokio::select! {
-        made = create::make(cluster) => made,
-        never = renew => never,
-        () = stop.wait() => Err(anyhow!("interrupted")),
+    let made = async {
+        pause().await?;
+        let backup = tokio::select! {
+            made = create::make(cluster) => made,
+            failed = renew => failed,
+            () = stop.wait() => Err(anyhow!("interrupted")),
+        }?;
+        // The deletion gets a whole pause.
+        pause().await.map(|()| backup.id)
     };
-    if made.is_err() {
-        ask_proxies(cluster, &["CLIENT", "UNPAUSE"]).await;
+    match made.await {
+        Ok(backup) => delete.await.map(|()| backup),
+        Err(error) => {
+            ask_proxies(cluster, &["CLIENT", "UNPAUSE"]).await;
+            Err(error.context(NO_BACKUP))
+        }
     }
-    made.map(|backup| backup.id)
-        .context("nothing is deleted, as there is no last backup (--no-backup does without)")
 }
 
 /// The replies of those that carry the command out.

@@ -100,6 +100,7 @@ impl Origin {
         match &self.keys {
             Keys::Stored(state) => Ok(State::clone(state)),
             Keys::Present(owner) => {
+                create::await_turn(owner).await?;
                 let backup = create::make(owner).await;
                 let backup =
                     backup.with_context(|| format!("back up {}", owner.instance_name()))?;

@@ -134,7 +134,8 @@ pub(crate) async fn run(args: &RestoreArgs, cluster: &ClusterArgs) -> anyhow::Re
         && (args.only.is_some() || fill::may_be_unfinished(&filling.target).await);
     match state.backup().filter(|_| is_still_needed) {
         Some(Manifest { id, .. }) => eprintln!(
-            "holdfast: backup {id} is not pruned for 14 days; `holdfast backup pin {id}` keeps it for longer"
+            "holdfast: backup {id} is not pruned for 14 days; `{} backup pin {id}` keeps it for longer",
+            cluster.command()
         ),
         None => source.unmark(mark).await,
     }
@@ -142,7 +143,8 @@ pub(crate) async fn run(args: &RestoreArgs, cluster: &ClusterArgs) -> anyhow::Re
         state.backup().filter(|_| restored.is_err() && args.is_newest() && !state.is_backup())
     {
         eprintln!(
-            "holdfast: if the archived log is at fault, `holdfast restore {}` does without it",
+            "holdfast: if the archived log is at fault, `{} restore {}` does without it",
+            cluster.command(),
             backup.id
         );
     }
@@ -223,7 +225,14 @@ async fn find(
 ) -> anyhow::Result<(Source, State)> {
     let (mut source, backup) = (Source::open(&args.store, cluster)?, args.backup.as_deref());
     if !args.moment.is_given() {
-        source = source.for_successor(&args.store, &cluster.backups_id()?, backup).await?;
+        source = source
+            .for_successor(
+                &args.store,
+                &cluster.backups_id()?,
+                topology.last_instance_id > 0,
+                backup,
+            )
+            .await?;
     }
     let state = match args.is_newest() {
         true => State::newest(&source, &args.moment, topology).await?,

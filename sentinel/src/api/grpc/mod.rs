@@ -157,7 +157,15 @@ impl Service {
         command: Command,
     ) -> Result<Outcome, Status> {
         let group = self.sentinel.group.clone();
-        instance.published().metadata.check_users(&command).map_err(|it| refusal(&it))?;
+        let Published { metadata, topology, .. } = instance.published();
+        let lets_clients_in = matches!(command, Command::ChangeUsers(_) | Command::ChangeAccess(_));
+        if lets_clients_in && topology.spec.as_ref().is_some_and(reports::instances::is_incomplete)
+        {
+            return Err(Status::aborted(
+                "the instance does not have all its keys: wait for `create`, or delete it",
+            ));
+        }
+        metadata.check_users(&command).map_err(|it| refusal(&it))?;
         let command = command.of_instance(instance.id);
         self.check_not_waiting(&command)?;
         // The change goes on though its asker gives up, and so does its turn.
