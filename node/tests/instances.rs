@@ -238,16 +238,6 @@ fn an_instance_is_backed_up_archived_and_pruned_under_its_uuid() {
     let [first, other] = [CLUSTER, [1; 16]].map(|uuid| store.join(to_hex(&uuid)));
     let secret = || SECRET.to_vec().into();
 
-    let request =
-        v1::ArchiveLogRequest { secret: secret(), shard: 2, until_index: 2, ..Default::default() };
-    cluster.control(1, async |mut it| it.archive_log(request).await).unwrap();
-    let configuration = Some(v1::Configuration::default());
-    let request = v1::ArchiveConfigurationRequest { secret: secret(), configuration, instance: 1 };
-    cluster.control(1, async |mut it| it.archive_configuration(request).await).unwrap();
-    assert_eq!(names_in(&other), ["configuration", "log"]);
-    assert_eq!(names_in(&other.join("log")), ["2"]);
-    assert!(!first.exists());
-
     back_up(&cluster, &[(0, "a"), (1, "b")], None);
     let manifest = std::fs::read_to_string(other.join("full/b/manifest.json")).unwrap();
     let manifest: holdfast_backup::Manifest = serde_json::from_str(&manifest).unwrap();
@@ -265,4 +255,15 @@ fn an_instance_is_backed_up_archived_and_pruned_under_its_uuid() {
     back_up(&cluster, &[(1, "c")], Some(v1::KeepBackups::default()));
     wait_until("the older backup to go", LIMIT, || names_in(&other.join("full")) == ["c"]);
     assert_eq!(names_in(&first.join("full")), ["a"]);
+
+    // Only now: an archived log would have kept the older backup.
+    let request =
+        v1::ArchiveLogRequest { secret: secret(), shard: 2, until_index: 2, ..Default::default() };
+    cluster.control(1, async |mut it| it.archive_log(request).await).unwrap();
+    let configuration = Some(v1::Configuration::default());
+    let request = v1::ArchiveConfigurationRequest { secret: secret(), configuration, instance: 1 };
+    cluster.control(1, async |mut it| it.archive_configuration(request).await).unwrap();
+    assert_eq!(names_in(&other), ["configuration", "full", "log"]);
+    assert_eq!(names_in(&other.join("log")), ["2"]);
+    assert_eq!(names_in(&first), ["full"]);
 }
