@@ -14,7 +14,7 @@ use holdfast_proto::ids::{InstanceId, ShardId};
 use holdfast_proto::instance::{INSTANCES_MAX, check_name};
 use holdfast_proto::v1;
 use holdfast_proto::v1::access_change::Step;
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::mem::{swap, take};
 
 impl Metadata {
@@ -303,7 +303,7 @@ pub(super) fn keep_secrets(heard: &mut v1::Topology, own: &v1::Topology) {
     }
 }
 
-fn locked_users() -> BTreeMap<String, String> {
+fn locked_users() -> HashMap<String, String> {
     let mut locked = User::with_password("");
     locked.apply("resetpass").expect("it is a rule");
     [("default".to_owned(), locked.describe())].into()
