@@ -36,12 +36,12 @@ pub struct CoreConfig {
     /// Seed of what little randomness there is (RANDOMKEY's choice of a shard, the nonces of sessions). No two processes have the same.
     pub seed: u64,
     pub process_id: u32,
-    /// The same for all workers of a proxy.
+    /// The same for an instance's cores on all workers of a proxy.
     pub latest_moment: LatestMoment,
     /// Likewise.
-    pub excess: Excess,
-    /// Likewise.
     pub parsed_users: ParsedUsers,
+    /// The same for all cores of a proxy, of whatever instance.
+    pub excess: Excess,
     /// Likewise.
     pub registered: Registered,
 }

@@ -4,6 +4,9 @@
 //! together hold more than the budget, that goes for everyone who holds more than a little; at twice
 //! the budget the client that holds most is cut off, unless the other workers can spare the excess. A client that has not authenticated has a tiny
 //! part, and when there are too many of them the oldest goes.
+//!
+//! Each instance has such a budget on each worker. When several together hold more than one may, the same limits apply to
+//! those that hold most.
 
 use super::Clients;
 use super::client::{Client, Stall};
@@ -12,6 +15,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+const MIB: usize = 1024 * 1024;
 /// Unread replies beyond which nothing more is processed for a client; of one that has not
 /// authenticated.
 const UNREAD_BYTES_MAX: usize = 64 * 1024 * 1024;
@@ -50,7 +54,25 @@ impl Window {
 
 /// What the workers of a proxy hold beyond their parts, together. One long value must not need a machine with few cores.
 #[derive(Clone, Debug, Default)]
-pub struct Excess(Arc<AtomicUsize>);
+pub struct Excess(Arc<Totals>);
+
+/// Over the budgets of all workers and instances.
+#[derive(Debug, Default)]
+struct Totals {
+    excess_bytes: AtomicUsize,
+    /// What they hold, each rounded down, so that this seldom changes.
+    held_mib: AtomicUsize,
+    /// How many have a part in that.
+    holders: AtomicUsize,
+}
+
+/// Replaces one summand of a total.
+fn update(total: &AtomicUsize, [before, now]: [usize; 2]) {
+    if now != before {
+        // The addition wraps too.
+        total.fetch_add(now.wrapping_sub(before), Ordering::Relaxed);
+    }
+}
 
 /// Of all clients of a worker.
 pub(crate) struct Budget {
@@ -94,21 +116,32 @@ impl Budget {
     }
 
     fn set_held(&mut self, held: usize) {
-        let [before, now] = [self.held, held].map(|held| held.saturating_sub(self.bytes_max));
-        self.held = held;
-        if now != before {
-            // The addition wraps too.
-            self.excess.0.fetch_add(now.wrapping_sub(before), Ordering::Relaxed);
-        }
+        let (change, totals) = ([std::mem::replace(&mut self.held, held), held], &self.excess.0);
+        update(&totals.excess_bytes, change.map(|held| held.saturating_sub(self.bytes_max)));
+        update(&totals.held_mib, change.map(|held| held / MIB));
+        update(&totals.holders, change.map(|held| usize::from(held >= MIB)));
     }
 
     fn is_overdrawn(&self) -> bool {
-        let excess = || self.excess.0.load(Ordering::Relaxed);
+        let excess = || self.excess.0.excess_bytes.load(Ordering::Relaxed);
         self.held / 2 > self.bytes_max && (excess() / self.workers > self.bytes_max)
+            || self.crowds_others(2)
     }
 
     fn is_scarce(&self) -> bool {
-        self.held > self.bytes_max
+        self.held > self.bytes_max || self.crowds_others(1)
+    }
+
+    /// Whether several instances together hold more than so many times the proxy's budget, and this one at least the average.
+    fn crowds_others(&self, times: usize) -> bool {
+        if self.held < MIB {
+            return false;
+        }
+        let held_mib = self.excess.0.held_mib.load(Ordering::Relaxed);
+        let holders = self.excess.0.holders.load(Ordering::Relaxed);
+        holders > self.workers
+            && held_mib * MIB / self.workers / times > self.bytes_max
+            && self.held / MIB * holders >= held_mib
     }
 
     /// Replies that this client may leave unread before nothing more is processed.
@@ -226,5 +259,25 @@ impl Clients {
         }
         self.resumable.push((index, generation));
         true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn of_instances_that_together_hold_too_much_the_greatest_give_way() {
+        let excess = Excess::default();
+        let mut budgets = [(); 4].map(|()| Budget::new());
+        budgets.iter_mut().for_each(|budget| budget.limit(100 * MIB, 1, excess.clone()));
+        let mut hold = |held_mib: [usize; 4]| {
+            budgets.iter_mut().zip(held_mib).for_each(|(budget, mib)| budget.set_held(mib * MIB));
+            budgets.each_ref().map(|it| u8::from(it.is_scarce()) + u8::from(it.is_overdrawn()))
+        };
+        assert_eq!(hold([90, 5, 0, 0]), [0, 0, 0, 0]);
+        assert_eq!(hold([90, 5, 90, 0]), [1, 0, 1, 0]);
+        assert_eq!(hold([90, 5, 90, 90]), [2, 0, 2, 2]);
+        assert_eq!(hold([0, 5, 90, 0]), [0, 0, 0, 0]);
     }
 }
