@@ -38,7 +38,7 @@ pub struct Config {
     pub admin_listen: SocketAddr,
     /// Host and port that clients reach this proxy (or the balancer before it) under; named in
     /// CLUSTER SLOTS and SENTINEL replies. Default: the TLS (else the plain) listening address,
-    /// which then must not be 0.0.0.0 or [::].
+    /// which then must not be 0.0.0.0 or [::]. The TLS server name `NAME.HOST` chooses the instance NAME.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub announce_host: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -66,11 +66,11 @@ pub struct Config {
     /// once; each keeps its own links to every node.
     #[serde(default)]
     pub workers: usize,
-    /// Most client connections, unless `CONFIG SET maxclients` says otherwise. Default: 4 for each MiB of
+    /// Most client connections of each instance, unless `CONFIG SET maxclients` says otherwise. Default: 4 for each MiB of
     /// `maxmemory`, at least 10,000. Each idle TLS connection costs up to 24 KiB.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub maxclients: Option<usize>,
-    /// Most connections that have not authenticated; when one more comes, the oldest of them is closed.
+    /// Most connections of each instance that have not authenticated; when one more comes, the oldest of them is closed.
     /// Each may send and leave unread 64 KiB. Default 500. More withstand more silent connections, and
     /// let them take more memory.
     #[serde(default = "default_strangers_max")]

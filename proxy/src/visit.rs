@@ -107,6 +107,9 @@ impl Visit {
         origin: Origin,
         first: &[u8],
     ) -> Result<Self, Denial> {
+        if worker.is_out_of_files() {
+            return Err(Denial::TooManyClients);
+        }
         let instance = origin.instance(&worker).unwrap_or(InstanceId::DEFAULT);
         let shell = worker.await_shell(instance, id_patience(&worker)).await;
         let shell = shell.ok_or(Denial::NotReady)?;
@@ -138,7 +141,7 @@ impl Visit {
         if !referral.can_move {
             let named = login.prefix().and_then(|name| self.worker.installation().named(name));
             return match named {
-                Some(_) => Verdict::Denied(Denial::WrongLogin),
+                Some(_) => Verdict::Failed(Some(self.shell.clone())),
                 None => Verdict::RunIn(self.shell.clone()),
             };
         }
@@ -216,9 +219,12 @@ impl Visit {
     fn deny(&self, referral: &Referral, denial: Denial) {
         let mut core = self.shell.core.borrow_mut();
         // What it has sent behind the login is meant for another instance, and must not run in a `default` without password.
-        if referral.can_move
-            && referral.login.as_ref().is_some_and(|it| it.prefix().is_none() || !core.has_user(it))
-        {
+        let is_foreign = |login: &Login| {
+            login.prefix().is_none()
+                || !core.has_user(login)
+                || self.instance_of(login) != Some(InstanceId::DEFAULT)
+        };
+        if referral.can_move && referral.login.as_ref().is_some_and(is_foreign) {
             core.require_login(self.key);
         }
         let text = denial.text(referral.login.is_some());

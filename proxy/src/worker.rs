@@ -116,7 +116,7 @@ impl SharedByInstance {
 /// What all shells of a worker use.
 pub(crate) struct Thread {
     pub(crate) index: usize,
-    /// Each core's is made of it. Its budgets for clients' memory and for subscriptions are the whole process's.
+    /// Each core's is made of it.
     pub(crate) config: CoreConfig,
     /// Buffer that all clients' bytes are read into; pieces are cut off as they fill.
     pub(crate) pool: RefCell<BytesMut>,
@@ -262,6 +262,16 @@ impl Worker {
             }
             tokio::time::timeout_at(deadline, self.news.notified()).await.ok()?;
         }
+    }
+
+    /// Whether the clients and links of all instances take this worker's part of the file descriptors. `maxclients` sees to
+    /// that only for one.
+    pub(crate) fn is_out_of_files(&self) -> bool {
+        let CoreConfig { clients_possible, worker_count, .. } = self.thread.config;
+        let (awake, links) = (self.awake.borrow().len(), self.thread.links.get());
+        // Each shell has a timer.
+        let files = self.connections.get() + links + awake;
+        awake > 0 && files > clients_possible.div_ceil(worker_count as usize)
     }
 
     /// To be called before a shell is given a client.

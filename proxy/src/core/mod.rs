@@ -50,7 +50,6 @@ pub use config::CoreConfig;
 pub use drain::Drain;
 pub use events::LinkInput;
 pub use rates::SharedLimits;
-pub use respond::TOO_MANY_CLIENTS;
 pub(crate) use selection::{Denial, Login, Referral, Refers, Selection};
 pub use stats::{CommandStats, Stats, Traffic};
 pub use upstream::{LatestMoment, Outage as OutageReport};

@@ -35,7 +35,7 @@ pub(crate) const SWAPDB_PINNED: &str =
 pub(crate) const DEBUG_NOT_ALLOWED: &str = "ERR DEBUG command not allowed. If the enable-debug-command option is set to \"local\", you can run it from a local connection, otherwise you need to set this option in the configuration file, and then restart the server.";
 pub(crate) const BAD_CURSOR: &str = "ERR invalid cursor";
 /// Written to a connection that is refused, before it is closed.
-pub const TOO_MANY_CLIENTS: &[u8] = b"-ERR max number of clients reached\r\n";
+pub(crate) const TOO_MANY_CLIENTS: &str = "ERR max number of clients reached";
 
 /// The hold deadline passed; the command surely was not executed (or only reads). Client libraries
 /// that retry by themselves (go-redis, redis-rs, ioredis) may do so after this one.

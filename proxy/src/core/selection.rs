@@ -109,7 +109,7 @@ impl Denial {
             Self::NoLogin | Self::NotInAllowList => respond::NOAUTH,
             Self::WrongLogin => respond::WRONGPASS,
             Self::NeedsTls => "ERR TLS is required: connect with rediss://",
-            Self::TooManyClients => "ERR max number of clients reached",
+            Self::TooManyClients => respond::TOO_MANY_CLIENTS,
             Self::NoSuchDatabase => respond::DB_OUT_OF_RANGE,
             Self::NotReady => "TRYAGAIN The instance is new, and the sentinels do not answer",
         }

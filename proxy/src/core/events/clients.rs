@@ -12,7 +12,7 @@ use std::net::SocketAddr;
 const BYTES_PER_FREE_RECORD: usize = 256;
 
 impl WorkerCore {
-    /// A client connected. `None`: there are too many; write [`respond::TOO_MANY_CLIENTS`](crate::core::respond::TOO_MANY_CLIENTS).
+    /// A client connected. `None`: there are too many.
     pub fn client_connected(
         &mut self,
         addr: SocketAddr,
