@@ -4,16 +4,16 @@
 
 mod common;
 
-use common::{Shared, config, connect, node, serve_sentinel, topology};
+use common::{
+    FakeSentinel, Shared, ask, config, connect, connect_securely, expect, node, serve_sentinel,
+    topology,
+};
 use holdfast_platform::ports;
-use rustls::pki_types::{CertificateDer, ServerName};
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
-use tokio_rustls::TlsConnector;
 
 struct Cluster {
     data: Shared,
@@ -41,7 +41,7 @@ impl Cluster {
             .zip(1..)
             .map(|(addr, id)| tokio::spawn(node(id, *addr, data.clone(), announced.clone())))
             .collect();
-        tokio::spawn(serve_sentinel(sentinel, topology(&addrs, password)));
+        tokio::spawn(serve_sentinel(sentinel, FakeSentinel::new(topology(&addrs, password))));
         let (config, authority) = config(dir.path(), sentinel);
         let (tls, plain, admin) =
             (config.listen.unwrap(), config.plain_listen.unwrap(), config.admin_listen);
@@ -55,17 +55,7 @@ impl Cluster {
     }
 
     async fn try_secure(&self) -> std::io::Result<tokio_rustls::client::TlsStream<TcpStream>> {
-        let mut roots = rustls::RootCertStore::empty();
-        roots.add(CertificateDer::from(self.authority.clone())).unwrap();
-        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-        let config = rustls::ClientConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()
-            .unwrap()
-            .with_root_certificates(roots)
-            .with_no_client_auth();
-        let stream = connect(self.tls).await;
-        let name = ServerName::try_from("localhost").unwrap();
-        TlsConnector::from(Arc::new(config)).connect(name, stream).await
+        connect_securely(self.tls, &self.authority, "localhost").await
     }
 
     /// Node 1 is gone, node 2 leads.
@@ -77,21 +67,6 @@ impl Cluster {
         }
         self.announce.send(2).unwrap();
     }
-}
-
-/// Sends bytes and reads as many as are expected back.
-async fn ask<S: AsyncRead + AsyncWrite + Unpin>(stream: &mut S, send: &str, expected: &str) {
-    stream.write_all(send.as_bytes()).await.unwrap();
-    expect(stream, expected).await;
-}
-
-async fn expect<S: AsyncRead + Unpin>(stream: &mut S, expected: &str) {
-    let mut got = vec![0; expected.len()];
-    tokio::time::timeout(Duration::from_secs(10), stream.read_exact(&mut got))
-        .await
-        .expect("an answer within ten seconds")
-        .unwrap();
-    assert_eq!(String::from_utf8_lossy(&got), expected);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

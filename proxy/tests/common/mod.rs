@@ -1,4 +1,4 @@
-//! What a proxy needs around it: a sentinel that knows one shard, and nodes that keep strings in a
+//! What a proxy needs around it: a sentinel that passes on a topology, and nodes that keep strings in a
 //! map. Both speak the real protocols over loopback.
 
 #![allow(dead_code)]
@@ -6,20 +6,25 @@
 use bytes::{BufMut, BytesMut};
 use holdfast_platform::ports;
 use holdfast_proto::frame::{AnswerStatus, Request, Response, split_record};
-use holdfast_proto::ids::{NodeId, ShardId, Term};
+use holdfast_proto::ids::{InstanceId, NodeId, ShardId, Term};
 use holdfast_proto::resp::{encode, parse_array};
+use holdfast_proto::sentinel_client::{INSTALLATION, INSTANCE_HEADER};
 use holdfast_proto::v1;
 use holdfast_proto::v1::sentinel_server::{Sentinel, SentinelServer};
 use holdfast_proxy::{Config, Hex};
+use rustls::pki_types::{CertificateDer, ServerName};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::pin::Pin;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
-use tokio_stream::{Stream, StreamExt};
+use tokio_rustls::TlsConnector;
+use tokio_stream::Stream;
+use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request as Call, Response as Reply, Status};
 
 pub(crate) const CLUSTER: [u8; 16] = [7; 16];
@@ -28,7 +33,10 @@ pub(crate) const SECRET: [u8; 32] = [8; 32];
 /// The data of a shard, shared by its nodes as if it were replicated.
 #[derive(Default)]
 pub(crate) struct Data {
-    values: BTreeMap<Vec<u8>, Vec<u8>>,
+    /// By the instance that the link has named.
+    values: BTreeMap<InstanceId, BTreeMap<Vec<u8>, Vec<u8>>>,
+    /// Of the links that are open: the number of the worker's id, and the instance.
+    pub(crate) links: Vec<(u64, InstanceId)>,
     /// By (worker, slot): the next seq, and all replies.
     lanes: BTreeMap<(u64, u16), Vec<Vec<u8>>>,
     pub(crate) term: u64,
@@ -48,23 +56,31 @@ pub(crate) async fn node(id: u64, addr: SocketAddr, data: Shared, primary: watch
 }
 
 async fn link(id: u64, mut stream: TcpStream, data: Shared, mut primary: watch::Receiver<u64>) {
-    let mut input = BytesMut::new();
+    let (mut input, mut peer) = (BytesMut::new(), None);
     loop {
         let mut out = BytesMut::new();
         tokio::select! {
             read = stream.read_buf(&mut input) => {
                 if read.unwrap_or(0) == 0 {
-                    return;
+                    break;
                 }
                 while let Some(request) = Request::decode(&mut input).unwrap() {
-                    handle(id, request, &data, &mut out);
+                    if let Request::Hello { worker, instance, .. } = request {
+                        peer = Some((worker.number().0, instance));
+                        data.lock().unwrap().links.extend(peer);
+                    }
+                    handle(id, peer.unwrap().1, request, &data, &mut out);
                 }
             }
             _ = primary.changed() => announce(id, &data, &mut out),
         }
         if stream.write_all(&out).await.is_err() {
-            return;
+            break;
         }
+    }
+    let links = &mut data.lock().unwrap().links;
+    if let Some(at) = links.iter().position(|link| Some(*link) == peer) {
+        links.remove(at);
     }
 }
 
@@ -76,7 +92,7 @@ fn announce(id: u64, data: &Shared, out: &mut BytesMut) {
     }
 }
 
-fn handle(id: u64, request: Request, data: &Shared, out: &mut BytesMut) {
+fn handle(id: u64, instance: InstanceId, request: Request, data: &Shared, out: &mut BytesMut) {
     let mut reply = Vec::new();
     let tag = match request {
         Request::Hello { cluster_id, secret, .. } => {
@@ -92,7 +108,7 @@ fn handle(id: u64, request: Request, data: &Shared, out: &mut BytesMut) {
             if data.primary != id {
                 return refuse(read.tag, &data, out);
             }
-            execute(&read.body, &mut data, &mut reply);
+            execute(&read.body, data.values.entry(instance).or_default(), &mut reply);
             read.tag
         }
         Request::Write { mut record, .. } => {
@@ -109,7 +125,7 @@ fn handle(id: u64, request: Request, data: &Shared, out: &mut BytesMut) {
                     .encode(out);
             }
             if header.seq == done + 1 {
-                execute(&body, &mut data, &mut reply);
+                execute(&body, data.values.entry(instance).or_default(), &mut reply);
                 data.lanes.entry(lane).or_default().push(reply.clone());
             } else {
                 reply.clone_from(&data.lanes[&lane][header.seq as usize - 1]);
@@ -117,6 +133,9 @@ fn handle(id: u64, request: Request, data: &Shared, out: &mut BytesMut) {
             header.tag
         }
     };
+    if reply.is_empty() {
+        return;
+    }
     let payload = reply.into();
     Response::Answer { tag, status: AnswerStatus::Reply, payload }.encode(out);
 }
@@ -129,30 +148,51 @@ fn refuse(tag: u64, data: &Data, out: &mut BytesMut) {
     Response::Answer { tag, status: AnswerStatus::NotPrimary, payload }.encode(out);
 }
 
-fn execute(body: &[u8], data: &mut Data, reply: &mut Vec<u8>) {
+fn execute(body: &[u8], values: &mut BTreeMap<Vec<u8>, Vec<u8>>, reply: &mut Vec<u8>) {
     let mut args = smallvec::SmallVec::new();
     parse_array(body, &mut args).unwrap();
     match args[0].to_ascii_uppercase().as_slice() {
         b"SET" => {
-            data.values.insert(args[1].to_vec(), args[2].to_vec());
+            values.insert(args[1].to_vec(), args[2].to_vec());
             encode::ok(reply);
         }
-        b"GET" => match data.values.get(args[1]) {
+        b"GET" => match values.get(args[1]) {
             Some(value) => encode::bulk(reply, value),
             None => encode::null(reply, false),
         },
         b"INCR" => {
-            let value = data.values.entry(args[1].to_vec()).or_insert_with(|| b"0".to_vec());
+            let value = values.entry(args[1].to_vec()).or_insert_with(|| b"0".to_vec());
             let number = std::str::from_utf8(value).unwrap().parse::<i64>().unwrap() + 1;
             *value = number.to_string().into_bytes();
             encode::integer(reply, number);
         }
+        // It waits for ever.
+        b"BLPOP" => {}
         _ => encode::error(reply, "ERR not known to the test's node"),
     }
 }
 
-/// A sentinel with a fixed topology.
-pub(crate) struct FakeSentinel(pub(crate) v1::Topology);
+/// A sentinel whose topology the test sets.
+#[derive(Clone)]
+pub(crate) struct FakeSentinel {
+    pub(crate) topology: watch::Sender<v1::Topology>,
+    /// The header `holdfast-instance` of each change of settings. None is made.
+    pub(crate) changed: Arc<Mutex<Vec<String>>>,
+    /// The instances whose traffic was reported, but for `default`.
+    pub(crate) reported: Arc<Mutex<Vec<u32>>>,
+    next_worker: Arc<AtomicU64>,
+}
+
+impl FakeSentinel {
+    pub(crate) fn new(topology: v1::Topology) -> Self {
+        Self {
+            topology: watch::Sender::new(topology),
+            changed: Arc::default(),
+            reported: Arc::default(),
+            next_worker: Arc::new(AtomicU64::new(100)),
+        }
+    }
+}
 
 /// Shard 1 owns every slot; `nodes` are its replicas, numbered from 1.
 pub(crate) fn topology(nodes: &[SocketAddr], password: &str) -> v1::Topology {
@@ -191,11 +231,8 @@ pub(crate) fn topology(nodes: &[SocketAddr], password: &str) -> v1::Topology {
     }
 }
 
-pub(crate) async fn serve_sentinel(addr: SocketAddr, topology: v1::Topology) {
-    tonic::transport::Server::builder()
-        .serve(addr, SentinelServer::new(FakeSentinel(topology)))
-        .await
-        .unwrap();
+pub(crate) async fn serve_sentinel(addr: SocketAddr, sentinel: FakeSentinel) {
+    tonic::transport::Server::builder().serve(addr, SentinelServer::new(sentinel)).await.unwrap();
 }
 
 macro_rules! refused {
@@ -223,11 +260,14 @@ impl Sentinel for FakeSentinel {
         &self,
         request: Call<v1::RegisterProxyRequest>,
     ) -> Result<Reply<v1::RegisterProxyReply>, Status> {
-        let workers = (100..100 + u64::from(request.into_inner().workers)).collect();
+        assert_eq!(request.metadata().get(INSTANCE_HEADER).unwrap(), INSTALLATION);
+        let count = u64::from(request.into_inner().workers);
+        let first = self.next_worker.fetch_add(count, Ordering::Relaxed);
+        let workers = (first..first + count).collect();
         Ok(Reply::new(v1::RegisterProxyReply {
             proxy_id: 5,
             workers,
-            topology: Some(self.0.clone()),
+            topology: Some(self.topology.borrow().clone()),
         }))
     }
 
@@ -235,15 +275,34 @@ impl Sentinel for FakeSentinel {
         &self,
         _: Call<v1::WatchTopologyRequest>,
     ) -> Result<Reply<Self::WatchTopologyStream>, Status> {
-        let first = tokio_stream::once(Ok(self.0.clone()));
-        Ok(Reply::new(Box::pin(first.chain(tokio_stream::pending()))))
+        let (sender, receiver) = tokio::sync::mpsc::channel(1);
+        let mut topology = self.topology.subscribe();
+        tokio::spawn(async move {
+            loop {
+                let newest = topology.borrow_and_update().clone();
+                if sender.send(Ok(newest)).await.is_err() || topology.changed().await.is_err() {
+                    return;
+                }
+            }
+        });
+        Ok(Reply::new(Box::pin(ReceiverStream::new(receiver))))
     }
 
     async fn proxy_heartbeat(
         &self,
-        _: Call<v1::ProxyHeartbeatRequest>,
+        request: Call<v1::ProxyHeartbeatRequest>,
     ) -> Result<Reply<v1::ProxyHeartbeatReply>, Status> {
+        self.reported.lock().unwrap().extend(request.into_inner().instance_traffic.into_keys());
         Ok(Reply::new(v1::ProxyHeartbeatReply { known: true, ..Default::default() }))
+    }
+
+    async fn set_settings(
+        &self,
+        request: Call<v1::SetSettingsRequest>,
+    ) -> Result<Reply<v1::SetSettingsReply>, Status> {
+        let scope = request.metadata().get(INSTANCE_HEADER).unwrap();
+        self.changed.lock().unwrap().push(scope.to_str().unwrap().to_owned());
+        Err(Status::invalid_argument("noted"))
     }
 
     refused! {
@@ -256,7 +315,6 @@ impl Sentinel for FakeSentinel {
         events(EventsRequest) -> EventsReply;
         failover(FailoverRequest) -> FailoverReply;
         restart_replica(RestartReplicaRequest) -> RestartReplicaReply;
-        set_settings(SetSettingsRequest) -> SetSettingsReply;
         change_users(ChangeUsersRequest) -> ChangeUsersReply;
         access(AccessRequest) -> AccessReply;
         create_instance(CreateInstanceRequest) -> CreateInstanceReply;
@@ -277,7 +335,10 @@ impl Sentinel for FakeSentinel {
 
 /// A proxy's configuration; TLS files are written to `dir`.
 pub(crate) fn config(dir: &std::path::Path, sentinel: SocketAddr) -> (Config, Vec<u8>) {
-    let signed = rcgen::generate_simple_self_signed(vec!["localhost".to_owned()]).unwrap();
+    let signed = rcgen::generate_simple_self_signed(
+        ["localhost", "*.cache.test", "cache.test"].map(str::to_owned),
+    )
+    .unwrap();
     let cert = dir.join("cert.pem");
     let key = dir.join("key.pem");
     std::fs::write(&cert, signed.cert.pem()).unwrap();
@@ -319,4 +380,42 @@ pub(crate) async fn connect(addr: SocketAddr) -> TcpStream {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     panic!("nobody listens on {addr}");
+}
+
+/// With TLS, by this server name.
+pub(crate) async fn connect_securely(
+    addr: SocketAddr,
+    authority: &[u8],
+    name: &'static str,
+) -> std::io::Result<tokio_rustls::client::TlsStream<TcpStream>> {
+    let mut roots = rustls::RootCertStore::empty();
+    roots.add(CertificateDer::from(authority)).unwrap();
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let config = rustls::ClientConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_root_certificates(roots)
+        .with_no_client_auth();
+    let stream = connect(addr).await;
+    let name = ServerName::try_from(name).unwrap();
+    TlsConnector::from(Arc::new(config)).connect(name, stream).await
+}
+
+/// Sends bytes and reads as many as are expected back.
+pub(crate) async fn ask<S: AsyncRead + AsyncWrite + Unpin>(
+    stream: &mut S,
+    send: &str,
+    expected: &str,
+) {
+    stream.write_all(send.as_bytes()).await.unwrap();
+    expect(stream, expected).await;
+}
+
+pub(crate) async fn expect<S: AsyncRead + Unpin>(stream: &mut S, expected: &str) {
+    let mut got = vec![0; expected.len()];
+    tokio::time::timeout(Duration::from_secs(10), stream.read_exact(&mut got))
+        .await
+        .expect("an answer within ten seconds")
+        .unwrap();
+    assert_eq!(String::from_utf8_lossy(&got), expected);
 }
