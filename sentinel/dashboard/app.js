@@ -146,14 +146,14 @@ function App() {
   if (cluster.me === false) return html`<${SignIn} done=${cluster.signedIn} />`;
   if (!cluster.status && !cluster.missing) return html`<main class="sign-in"><p class=${cluster.trouble ? 'notice bad' : 'quiet'}>${cluster.trouble || '…'}</p></main>`;
   const link = (to, text, more) => html`<li><a href="#/${to}" aria-current=${to === path ? 'page' : undefined} ...${more}>${text}</a></li>`;
-  const hasSeveral = hasInstances(cluster.me);
+  const showsInstances = hasInstances(cluster.me) || cluster.missing;
   return html`
     <nav aria-label="Pages"><div>
       <a class="brand" href="#/"><img src="/icon.svg" alt="" width="24" height="24" />Holdfast</a>
-      ${hasSeveral && html`<ul class="instances">${link('instances', 'Instances')}<li><${Switcher} cluster=${cluster} /></li></ul>`}
+      ${showsInstances && html`<ul class="instances">${link('instances', 'Instances')}<li><${Switcher} cluster=${cluster} /></li></ul>`}
       <ul>
         ${!cluster.missing && PAGES.map(([to, text], at) => link(to, html`${text}${to === '' && html`<span class="dot ${condition}"></span>`}`, { title: `Key ${at + 1}` }))}
-        ${!hasSeveral && mayAll(cluster.me, 'cluster-admin') && link('instances', 'Add an instance', { class: 'quiet' })}
+        ${!showsInstances && mayAll(cluster.me, 'cluster-admin') && link('instances', 'Add an instance', { class: 'quiet' })}
       </ul>
       <div class="self">
         <span title="Your role: ${cluster.me.role}">${cluster.me.name}</span>

@@ -133,7 +133,7 @@ async fn ask<Q: Clone, A, F: Future<Output = Result<Response<A>, Status>>>(
     request: Q,
     send: impl Fn(BackupStoreClient<Channel>, Request<Q>) -> F,
 ) -> Result<A, Problem> {
-    let topology = desk.shared.installation();
+    let (name, topology) = (desk.confirmed_name().await?, desk.shared.installation());
     let mut last = "no node with a backup store is up".to_owned();
     let is_fit = |node: &&v1::NodeInfo| node.stores_backups && node.health() == v1::NodeHealth::Up;
     for node in topology.nodes.iter().filter(is_fit) {
@@ -150,7 +150,7 @@ async fn ask<Q: Clone, A, F: Future<Output = Result<Response<A>, Status>>>(
         let mut request = Request::new(request.clone());
         request
             .metadata_mut()
-            .insert(INSTANCE_HEADER, desk.name.parse().expect("an instance's name is ASCII"));
+            .insert(INSTANCE_HEADER, name.parse().expect("an instance's name is ASCII"));
         let reason = match send(client, request).await {
             Ok(answer) => return Ok(answer.into_inner()),
             Err(status) if matches!(status.code(), Code::NotFound | Code::Aborted) => {

@@ -64,24 +64,19 @@ pub(super) async fn prepare(
 
 impl Desk {
     fn new(shared: Arc<Shared>, caller: Caller, instance: InstanceId, name: String) -> Self {
-        let sentinels = shared.sentinels.acting_for(&caller.name).for_instance(&name);
+        let sentinels = shared.sentinels.acting_for(&caller.name).for_instance_id(instance);
         Self { shared, caller, instance, name, sentinels }
     }
 
-    /// The leader and the proxies go by the name, which may have passed to a new instance that this sentinel does not know yet.
     pub(super) async fn of_instance(
         shared: Arc<Shared>,
         caller: Caller,
         name: String,
     ) -> Result<Self, Problem> {
         let known = || shared.installation().instance_named(&name);
-        if caller.is_limited() || known().is_none() {
-            let status = shared.catch_up(&shared.sentinels).await?;
-            if caller.is_limited() && status.sentinel_leader == 0 {
-                return Err(Problem::unavailable(
-                    "the sentinels have no leader, which has to confirm the instances of a limited operator",
-                ));
-            }
+        // It may have just been created at another sentinel. Those of a limited operator are older than that operator.
+        if known().is_none() && !caller.is_limited() {
+            shared.catch_up(&shared.sentinels).await?;
         }
         let id = known();
         // A limited operator does not learn which other names exist.
@@ -91,6 +86,18 @@ impl Desk {
         let unknown = || Problem::not_found(format!("there is no instance '{name}'"));
         let id = id.ok_or_else(unknown)?;
         Ok(Self::new(shared, caller, id, name))
+    }
+
+    /// The instance's name, for proxies and nodes. It may have passed to a new instance that this sentinel does not know yet,
+    /// so for a limited operator the leader has to confirm that the old one exists.
+    pub(super) async fn confirmed_name(&self) -> Result<&str, Problem> {
+        let is_sure = self.instance == InstanceId::DEFAULT || !self.caller.is_limited();
+        if is_sure || self.sentinels.status().await?.sentinel_leader != 0 {
+            return Ok(&self.name);
+        }
+        Err(Problem::unavailable(
+            "the sentinels have no leader to confirm that the instance is yours",
+        ))
     }
 
     /// The instance's view of what this sentinel has; empty once it is deleted.

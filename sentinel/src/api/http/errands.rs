@@ -36,7 +36,7 @@ pub(super) async fn run_all(
     commands: &[Vec<&[u8]>],
     bytes_max: usize,
 ) -> Result<Vec<Value>, Problem> {
-    let (request, topology) = (encoded(desk, commands), desk.shared.installation());
+    let (request, topology) = (encoded(desk, commands).await?, desk.shared.installation());
     let mut last = "no proxy is registered".to_owned();
     for proxy in topology.proxies.iter().filter(|proxy| !proxy.admin_addr.is_empty()) {
         match timeout(PATIENCE, ask(desk, &proxy.admin_addr, &request, commands.len(), bytes_max))
@@ -50,9 +50,9 @@ pub(super) async fn run_all(
     Err(Problem::unavailable(last))
 }
 
-/// Has all proxies that can be reached run a command. Whether one has done so.
-pub(super) async fn run_everywhere(desk: &Arc<Desk>, command: &[&str]) -> bool {
-    let request = encoded(desk, &[command.iter().map(|word| word.as_bytes()).collect()]);
+/// Has all proxies that can be reached run a command. It is an error if none does.
+pub(super) async fn run_everywhere(desk: &Arc<Desk>, command: &[&str]) -> Result<(), Problem> {
+    let request = encoded(desk, &[command.iter().map(|word| word.as_bytes()).collect()]).await?;
     let mut runs = JoinSet::new();
     for proxy in present_proxies(&desk.shared.installation()) {
         let (desk, addr, request) = (Arc::clone(desk), proxy.admin_addr.clone(), request.clone());
@@ -63,14 +63,15 @@ pub(super) async fn run_everywhere(desk: &Arc<Desk>, command: &[&str]) -> bool {
             matches!(replies, Ok(Ok(replies)) if !replies[0].is_error())
         });
     }
-    runs.join_all().await.contains(&true)
+    let none = || Problem::unavailable(format!("no proxy runs {}", command.join(" ")));
+    runs.join_all().await.contains(&true).then_some(()).ok_or_else(none)
 }
 
-fn encoded(desk: &Desk, commands: &[Vec<&[u8]>]) -> BytesMut {
+async fn encoded(desk: &Desk, commands: &[Vec<&[u8]>]) -> Result<BytesMut, Problem> {
     let mut request = BytesMut::new();
     // A proxy that knows no instances ignores the header. It refuses this, so that `default`'s replies are not passed on.
     if desk.instance != InstanceId::DEFAULT {
-        let user = login(&desk.name, internal::USER);
+        let user = login(desk.confirmed_name().await?, internal::USER);
         encode::command(
             &mut request,
             ["AUTH", &user, &desk.shared.token].map(str::as_bytes).into_iter(),
@@ -79,7 +80,7 @@ fn encoded(desk: &Desk, commands: &[Vec<&[u8]>]) -> BytesMut {
     for command in commands {
         encode::command(&mut request, command.iter().copied());
     }
-    request
+    Ok(request)
 }
 
 fn unless_error(reply: Value) -> Result<Value, Problem> {

@@ -22,21 +22,22 @@ pub(super) async fn take(desk: &Arc<Desk>) -> Result<String, Problem> {
     while desk.sentinels.backups().await?.backups.iter().any(|it| it.ended_ms == 0) {
         sleep(LOOK_EVERY).await;
     }
-    if !errands::run_everywhere(desk, &PAUSE).await {
-        return Err(Problem::unavailable("no proxy is reached to pause the writes"));
-    }
+    errands::run_everywhere(desk, &PAUSE).await?;
     let renew = async {
         loop {
             sleep(PAUSE_RENEWAL).await;
-            errands::run_everywhere(desk, &PAUSE).await;
+            if let Err(problem) = errands::run_everywhere(desk, &PAUSE).await {
+                return problem;
+            }
         }
     };
     let made = tokio::select! {
         made = make(desk) => made,
-        never = renew => never,
+        problem = renew => Err(problem),
     };
     if made.is_err() {
-        errands::run_everywhere(desk, &["CLIENT", "UNPAUSE"]).await;
+        // The pause also ends by itself.
+        let _ = errands::run_everywhere(desk, &["CLIENT", "UNPAUSE"]).await;
     }
     made
 }
