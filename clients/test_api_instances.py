@@ -66,6 +66,12 @@ class Instances(unittest.TestCase):
     def names(self, token=None):
         return [each["name"] for each in self.ask("GET", "instances", token=token)["instances"]]
 
+    def largest_keys(self, name):
+        steps = [self.ask("GET", of(name, "bigkeys"))]
+        while steps[-1]["cursor"] != "0":
+            steps.append(self.ask("GET", of(name, f"bigkeys?cursor={steps[-1]['cursor']}")))
+        return steps
+
     def back_up(self, name):
         status, headers, answer = call("POST", of(name, "backups"), self.admin, {})
         self.assertEqual(status, 202, answer)
@@ -85,6 +91,7 @@ class Instances(unittest.TestCase):
             client(uri).set(mark, 1)
         for name, uri in self.uris.items():
             answers = {path: json.dumps(self.ask("GET", of(name, path))) for path in READS}
+            answers["bigkeys"] = json.dumps(self.largest_keys(name))
             for path in ("events", "slowlog", "parameters", "credentials", "users", "groups", "bigkeys"):
                 self.assertIn(f"mark-of-{name}", answers[path], path)
             self.assertIn(uri, answers["connection"])
