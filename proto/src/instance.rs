@@ -106,6 +106,7 @@ impl v1::Topology {
             resharding: self.resharding.as_ref().filter(|_| is_resharded).cloned(),
             slot_move: self.slot_move.filter(|_| is_resharded),
             instances: Vec::new(),
+            deleted_names: Vec::new(),
             ..*self
         };
         if id != InstanceId::DEFAULT {

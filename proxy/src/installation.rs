@@ -38,6 +38,15 @@ impl Installation {
         !self.names.is_empty()
     }
 
+    /// Whether there is or was any besides `default`.
+    pub(crate) fn had_instances(&self) -> bool {
+        self.has_instances() || self.whole.last_instance_id > 0
+    }
+
+    pub(crate) fn was_deleted(&self, name: &str) -> bool {
+        self.whole.deleted_names.iter().any(|deleted| deleted == name)
+    }
+
     /// Any but `default`.
     pub(crate) fn named(&self, name: &str) -> Option<InstanceId> {
         self.names.get(name).copied()
@@ -73,6 +82,7 @@ impl Installation {
             sentinels: whole.sentinels.clone(),
             proxies: whole.proxies.clone(),
             retired_workers: Vec::new(),
+            deleted_names: Vec::new(),
             resharding: whole.resharding.as_ref().filter(|it| it.instance == id.0).cloned(),
             instances: whole.instance(id).cloned().into_iter().collect(),
             ..*whole

@@ -110,6 +110,9 @@ impl Visit {
         if worker.is_out_of_files() {
             return Err(Denial::TooManyClients);
         }
+        if origin.label.as_deref().is_some_and(|label| worker.installation().was_deleted(label)) {
+            return Err(Denial::Deleted);
+        }
         let instance = origin.instance(&worker).unwrap_or(InstanceId::DEFAULT);
         let shell = worker.await_shell(instance, id_patience(&worker)).await;
         let shell = shell.ok_or(Denial::NotReady)?;
@@ -145,7 +148,8 @@ impl Visit {
                 None => Verdict::RunIn(self.shell.clone()),
             };
         }
-        if login.prefix().is_none() && self.origin.label.is_none() {
+        let has_no_choice = login.prefix().is_none() && self.origin.label.is_none();
+        if has_no_choice || !self.worker.installation().had_instances() {
             return Verdict::RunIn(self.worker.default.clone());
         }
         let deadline = Instant::now() + NEWS_WITHIN;

@@ -36,6 +36,7 @@ fn add_instance(topology: &mut v1::Topology, id: u32, name: &str) {
     let users = [("alice".to_owned(), format!("on #{} ~* &* +@all", acl::hash(b"secret")))].into();
     let spec =
         v1::ClusterSpec { instance: id, password: name.to_owned(), users, ..Default::default() };
+    topology.deleted_names.retain(|deleted| deleted != name);
     let (name, uuid) = (name.to_owned(), vec![id as u8; 16].into());
     topology.instances.push(v1::Instance {
         id,
@@ -49,7 +50,8 @@ fn add_instance(topology: &mut v1::Topology, id: u32, name: &str) {
 }
 
 fn delete_instance(topology: &mut v1::Topology, id: u32) {
-    topology.instances.retain(|instance| instance.id != id);
+    let deleted = topology.instances.extract_if(.., |instance| instance.id == id);
+    topology.deleted_names.extend(deleted.map(|instance| instance.name));
     topology.deleted_epochs +=
         topology.shards.extract_if(.., |it| it.instance == id).count() as u64;
 }
@@ -447,4 +449,21 @@ async fn an_instance_has_links_only_while_it_is_used_and_keeps_its_session() {
     ask(&mut installation.client().await, "AUTH shop.default new\r\nINCR a\r\n", "+OK\r\n:2\r\n")
         .await;
     assert_eq!(installation.links_of(1), ids);
+}
+
+#[tokio::test]
+async fn the_host_name_of_a_deleted_instance_does_not_lead_to_default() {
+    let installation = Installation::start(1, |topology| delete_instance(topology, 1)).await;
+    let mut client = installation.client_by_host("shop.cache.test").await;
+    assert_eq!(rest_of(&mut client).await, "-ERR The instance of this host name was deleted\r\n");
+}
+
+#[tokio::test]
+async fn without_instances_a_dot_in_a_user_name_means_nothing() {
+    let only_default =
+        |topology: &mut v1::Topology| (1..=2).for_each(|id| delete_instance(topology, id));
+    let installation = Installation::start(1, only_default).await;
+    let mut client = installation.client().await;
+    ask(&mut client, "AUTH john.doe wrong\r\n", WRONGPASS).await;
+    ask(&mut client, "GET a\r\n", NIL).await;
 }

@@ -67,6 +67,8 @@ pub(crate) enum Denial {
     NoSuchDatabase,
     /// The sentinels have given no worker id for the instance yet.
     NotReady,
+    /// The TLS server name is that of a deleted instance.
+    Deleted,
 }
 
 /// A client between two cores.
@@ -112,6 +114,7 @@ impl Denial {
             Self::TooManyClients => respond::TOO_MANY_CLIENTS,
             Self::NoSuchDatabase => respond::DB_OUT_OF_RANGE,
             Self::NotReady => "TRYAGAIN The instance is new, and the sentinels do not answer",
+            Self::Deleted => "ERR The instance of this host name was deleted",
         }
     }
 

@@ -17,6 +17,9 @@ use holdfast_proto::v1::access_change::Step;
 use std::collections::HashMap;
 use std::mem::{swap, take};
 
+/// Clients of an instance that was deleted before so many others have long stopped trying.
+const DELETED_NAMES_MAX: usize = 256;
+
 impl Metadata {
     /// The metadata as if this were the only instance. The operators are those of the installation.
     pub fn view(&self, id: InstanceId) -> Option<Self> {
@@ -191,6 +194,7 @@ impl Metadata {
         (topology.last_instance_id, topology.last_shard_id) = (id, last_shard_id(topology));
         let text =
             format!("instance {name} created: {shards} shard(s), {} replica(s)", spec.replicas);
+        topology.deleted_names.retain(|deleted| *deleted != name);
         topology.instances.push(v1::Instance {
             id,
             uuid,
@@ -219,6 +223,10 @@ impl Metadata {
             topology.deleted_slots_epoch = topology.deleted_slots_epoch.max(shard.slots_epoch);
             topology.deleted_epochs += shard.epoch;
         }
+        if topology.deleted_names.len() >= DELETED_NAMES_MAX {
+            topology.deleted_names.remove(0);
+        }
+        topology.deleted_names.push(name.clone());
         self.instances.remove(&id);
         let uuid = holdfast_platform::config_file::to_hex(&uuid);
         self.event(
