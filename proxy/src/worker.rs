@@ -399,7 +399,10 @@ impl Worker {
         let mut all = Vec::with_capacity(shells.len());
         for shell in shells {
             let name = installation.instance(shell.instance).map(|it| it.name.clone());
-            all.push((name, shell.core.borrow_mut().stats().clone()));
+            // Otherwise it was deleted meanwhile.
+            if name.is_some() || shell.instance == InstanceId::DEFAULT {
+                all.push((name, shell.core.borrow_mut().stats().clone()));
+            }
             tokio::task::yield_now().await;
         }
         all
