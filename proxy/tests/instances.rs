@@ -385,7 +385,8 @@ async fn the_admin_port_and_the_reports_tell_instances_apart() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_that_comes_before_its_instance_is_served() {
     let installation = Installation::start(1, |topology| {
-        [1, 2].into_iter().for_each(|id| delete_instance(topology, id))
+        [1, 2].into_iter().for_each(|id| delete_instance(topology, id));
+        topology.last_instance_id = 2;
     })
     .await;
     let (mut by_user, mut by_host) =
