@@ -61,7 +61,7 @@ def many(run: Run) -> None:
             seconds.append(time.monotonic() - begun)
         run.state(f"{create}, slowest of {IDLE_INSTANCES}", "s", {"Holdfast": max(seconds)}, most=1)
         # A proxy keeps an instance's links for a while after its last client.
-        time.sleep(75)
+        time.sleep(20)
         run.state(cpu, "% of a core", {"Holdfast": median(run, percent)}, most=5)
         run.state(memory, "MiB", {"Holdfast": max(memory_bytes(pid, "VmRSS") for pid in system.stores()) / 2**20}, most=300)
         run.state(busy, "× alone", {"Holdfast": median(run, rate) / alone}, least=0.95)

@@ -340,6 +340,11 @@ impl World {
         index: LogIndex,
         bytes: Option<Vec<u8>>,
     ) {
+        // As the node: nothing is stored for a replica that was closed meanwhile.
+        let process = self.machines[at].process.as_ref();
+        let bytes = bytes.filter(|_| {
+            process.is_some_and(|process| process.replicas().any(|(own, _)| own == shard))
+        });
         let ok = bytes.is_some();
         if let Some(bytes) = bytes {
             self.machines[at].checkpoints.save(shard, index, bytes);
