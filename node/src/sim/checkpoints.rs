@@ -74,6 +74,8 @@ impl SimCheckpoints {
 
     pub(super) fn remove_all(&self, shard: ShardId) {
         lock(&self.files).retain(|at, _| at.0 != shard);
+        // A file that is being written goes with its folder.
+        lock(&self.jobs).retain(|job| job.shard != shard);
     }
 
     /// The process died: what was being written is of no use any more, but takes so many bytes.
