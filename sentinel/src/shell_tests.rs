@@ -458,7 +458,15 @@ async fn neither_changes_at_once_nor_groups_pass_the_bound_on_rules() {
             ..Default::default()
         };
         let service = Arc::clone(&service);
-        changes.spawn(async move { service.change_users(Request::new(request)).await.is_ok() });
+        changes.spawn(async move {
+            loop {
+                match service.change_users(Request::new(request.clone())).await {
+                    // Its turn has not come in time, and a client asks again.
+                    Err(status) if status.code() == tonic::Code::Unavailable => {}
+                    answer => return answer.is_ok(),
+                }
+            }
+        });
     }
     assert_eq!(changes.join_all().await.into_iter().filter(|is_taken| *is_taken).count(), 2);
 
