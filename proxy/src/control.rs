@@ -110,20 +110,15 @@ impl Workers {
         self.tell(0, ToWorker::Client(client));
     }
 
-    /// The numbers of all workers together, by the instance's name; `None` is `default`.
-    pub(crate) async fn stats(&self) -> BTreeMap<Option<String>, Stats> {
-        let mut sums = BTreeMap::from([(None, Stats::default())]);
-        for worker in self.0.iter() {
-            let (sender, receiver) = oneshot::channel();
-            if worker.send(ToWorker::Stats(sender)).is_ok()
-                && let Ok(stats) = receiver.await
-            {
-                for (name, stats) in stats {
-                    sums.entry(name).or_default().merge(&stats);
-                }
-            }
+    /// Each worker's numbers of each instance, by its name; `None` is `default`.
+    pub(crate) async fn stats(&self) -> Vec<(Option<String>, Stats)> {
+        let mut all = Vec::new();
+        for worker in 0..self.0.len() {
+            let (reply, answer) = oneshot::channel();
+            self.tell(worker, ToWorker::Stats(reply));
+            all.extend(answer.await.unwrap_or_default());
         }
-        sums
+        all
     }
 }
 

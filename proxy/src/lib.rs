@@ -8,7 +8,7 @@
 //!
 //! In reading order: [`core`] is what a worker decides for one instance, without I/O; `shell`, `client_io` and `link_io` are
 //! the tasks around it; `worker` is the thread, and `visit` finds each connection's instance; `control` talks to the
-//! sentinels, `siblings` to other proxies and `admin` to Prometheus; `serve` is the life of the process.
+//! sentinels, `siblings` to other proxies, and `admin` serves the `metrics`; `serve` is the life of the process.
 //!
 //! ```text
 //!  clients ══► listener (SO_REUSEPORT) ─► client task ─┐            ┌─ link task ══► node A
@@ -28,6 +28,7 @@ mod control;
 pub mod core;
 mod installation;
 mod link_io;
+mod metrics;
 mod own_address;
 mod proxy_protocol;
 mod serve;

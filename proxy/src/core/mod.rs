@@ -51,6 +51,7 @@ pub use drain::Drain;
 pub use events::LinkInput;
 pub use rates::SharedLimits;
 pub(crate) use selection::{Denial, Login, Referral, Refers, Selection};
+pub(crate) use stats::cumulative_counts;
 pub use stats::{CommandStats, Stats, Traffic};
 pub use upstream::{LatestMoment, Outage as OutageReport};
 

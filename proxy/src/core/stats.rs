@@ -273,7 +273,36 @@ impl Stats {
     }
 }
 
+/// Each of these ascending bounds, with how many latencies are no greater. It goes through the histogram once.
+pub(crate) fn cumulative_counts(
+    latency: &Histogram<u64>,
+    bounds_us: impl IntoIterator<Item = u64>,
+) -> impl Iterator<Item = (u64, u64)> {
+    let (mut from_us, mut count) = (0, 0);
+    bounds_us.into_iter().map(move |bound_us| {
+        if count < latency.len() {
+            count += latency.count_between(from_us, bound_us);
+            from_us = latency.next_non_equivalent(bound_us);
+        }
+        (bound_us, count)
+    })
+}
+
 fn new_histogram() -> Histogram<u64> {
     Histogram::new_with_bounds(1, LATENCY_US_MAX, 2)
         .expect("the bounds are constants that the histogram accepts")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_latency_counts_once_under_each_bound_that_it_does_not_pass() {
+        let mut latency = new_histogram();
+        (1..5000).for_each(|us| latency.saturating_record(us));
+        let bounds = [1, 100, 1000, 2000, 4096, 5000, 100_000];
+        let expected = bounds.map(|us| (us, latency.count_between(0, us)));
+        assert_eq!(cumulative_counts(&latency, bounds).collect::<Vec<_>>(), expected);
+    }
 }

@@ -8,7 +8,7 @@ use crate::core::base::Base;
 use crate::core::index::ClientIndex;
 use crate::core::metrics::Metrics;
 use crate::core::upstream::{Owner, Request};
-use crate::core::{Stats, WorkerCore};
+use crate::core::{Stats, WorkerCore, cumulative_counts};
 use bytes::BytesMut;
 use holdfast_proto::resp::{RawRequest, encode};
 use holdfast_proto::{command, text};
@@ -216,18 +216,10 @@ fn histogram(stats: &Stats, request: &RawRequest, resp3: bool, out: &mut BytesMu
         .collect();
     encode::map(out, found.len(), resp3);
     for (name, latency) in found {
-        let mut buckets = Vec::new();
-        let mut bound = 1u64;
-        loop {
-            let count = latency.count_between(0, bound);
-            if count > 0 && buckets.last().is_none_or(|(_, before)| *before != count) {
-                buckets.push((bound, count));
-            }
-            if count >= latency.len() || bound > latency.max() * 2 {
-                break;
-            }
-            bound *= 2;
-        }
+        let powers = (0..=latency.max().ilog2() + 1).map(|power| 1 << power);
+        let mut buckets: Vec<_> =
+            cumulative_counts(latency, powers).filter(|(_, count)| *count > 0).collect();
+        buckets.dedup_by_key(|(_, count)| *count);
         encode::bulk(out, name.as_bytes());
         encode::map(out, 2, resp3);
         encode::bulk(out, b"calls");
