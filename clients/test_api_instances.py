@@ -66,6 +66,10 @@ class Instances(unittest.TestCase):
     def names(self, token=None):
         return [each["name"] for each in self.ask("GET", "instances", token=token)["instances"]]
 
+    def end_of(self, answer):
+        until(lambda: self.ask("GET", f"jobs/{answer['job']}")["state"] != "running")
+        return self.ask("GET", f"jobs/{answer['job']}")
+
     def largest_keys(self, name):
         steps = [self.ask("GET", of(name, "bigkeys"))]
         while steps[-1]["cursor"] != "0":
@@ -158,9 +162,19 @@ class Instances(unittest.TestCase):
         self.refused(428, "after a last backup", "DELETE", "instances/old")
         self.assertIn("old", self.names())
         deleted = self.ask("DELETE", "instances/old?force=1")
+        self.assertEqual(self.end_of(deleted)["state"], "done")
         self.refused(404, "no instance", "GET", of("old", "status"))
-        cluster.operator(*deleted["restore"].split()[1:], "--memory", "16mb")
-        self.assertEqual(client(self.ask("GET", of("old", "connection"))["uris"][0]).get("kept"), b"until the end")
+        self.assertIsNotNone(self.ask("GET", "instances")["deleted"][0]["last_backup"])
+        again = self.ask("POST", "instances", {"name": "old", "from": deleted["id"]})
+        self.assertEqual(self.end_of(again)["state"], "done")
+        self.assertEqual(client(again["uris"][0]).get("kept"), b"until the end")
+
+    def test_a_clone_that_cannot_be_filled_ends_as_a_failed_job(self):
+        status, _, answer = call("POST", "instances", self.admin, {"name": "copy", "from": "shop", "backup": "nosuch"})
+        self.assertIn("has no backup nosuch", answer["error"] if status == 409 else self.end_of(answer)["text"])
+        self.assertNotIn("copy", self.names())
+        self.refused(400, "no instance", "POST", "instances", {"name": "copy", "from": "nosuch"})
+        self.refused(400, "not both", "POST", "instances", {"name": "copy", "from": "shop", "at_ms": 1, "before": "1:2:3"})
 
     def test_a_limited_operator_has_its_instances_and_nothing_else(self):
         token = self.limited("team-shop", "shop")

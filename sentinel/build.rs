@@ -8,6 +8,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .bytes(["."])
         .btree_map(["."])
         .boxed(".holdfast.metadata.LogRecord.command.recall")
+        .boxed(".holdfast.metadata.LogRecord.command.create_instance")
         .compile_fds(files)?;
     Ok(())
 }

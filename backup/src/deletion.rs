@@ -1,4 +1,4 @@
-//! Deleting one backup at an operator's request.
+//! Deleting backups outside of their retention: one at an operator's request, or those of a deleted instance.
 
 use crate::{BackupError, Store};
 
@@ -46,4 +46,76 @@ pub async fn delete(
     }
     let was_newest = manifest.is_ok() && backups.iter().all(|(other, _)| other.as_str() <= id);
     Ok(Deleted { freed_bytes: store.delete_backup(cluster_id, id).await?, was_newest })
+}
+
+/// Removes what was stored unasked of an instance that is gone. Returns the backups that stay: manual, pinned and unreadable
+/// ones, and those that are being read, with the log.
+pub async fn prune_deleted(
+    store: &Store,
+    cluster_id: &str,
+    now_ms: u64,
+) -> Result<Vec<String>, BackupError> {
+    let mut left = Vec::new();
+    for (id, manifest) in store.all_manifests(cluster_id).await? {
+        let is_due = match manifest {
+            Ok(manifest) => manifest.scheduled && !store.holds(cluster_id, &id).await?.hold(now_ms),
+            Err(BackupError::Missing(_)) => true,
+            Err(BackupError::Damaged { .. }) => false,
+            Err(error) => return Err(error),
+        };
+        if is_due {
+            store.delete_backup(cluster_id, &id).await?;
+        } else {
+            left.push(id);
+        }
+    }
+    if left.is_empty()
+        && let Err(error) = store.delete_folder(cluster_id).await
+        && !matches!(error, BackupError::Missing(_))
+    {
+        return Err(error);
+    }
+    Ok(left)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Manifest, ShardPart, StoreConfig, manifest, retention};
+
+    #[tokio::test]
+    async fn of_a_deleted_instance_only_what_an_operator_has_asked_for_stays() {
+        let folder = tempfile::tempdir().unwrap();
+        let store = Store::open(&StoreConfig::new(
+            &format!("file://{}", folder.path().display()),
+            folder.path(),
+        ))
+        .unwrap();
+        for (cluster_id, id, scheduled) in [
+            ("a", "daily", true),
+            ("a", "manual", false),
+            ("a", "pinned", true),
+            ("b", "daily", true),
+            ("c", "daily", true),
+        ] {
+            let shards = vec![ShardPart { slots: vec![(0, 16_383)], ..Default::default() }];
+            let (format, cluster_id, id) = (manifest::FORMAT, cluster_id.to_owned(), id.to_owned());
+            let backup =
+                Manifest { format, cluster_id, id, scheduled, shards, ..Default::default() };
+            store
+                .put(
+                    &manifest::manifest_name(&backup.cluster_id, &backup.id),
+                    backup.to_json().into(),
+                )
+                .await
+                .unwrap();
+        }
+        store.put(&retention::pin_name("a", "pinned"), Vec::new()).await.unwrap();
+        assert_eq!(prune_deleted(&store, "a", 0).await.unwrap(), ["manual", "pinned"]);
+        assert_eq!(store.backups("a").await.unwrap(), ["manual", "pinned"]);
+        for _ in 0..2 {
+            assert!(prune_deleted(&store, "b", 0).await.unwrap().is_empty());
+            assert_eq!(store.clusters().await.unwrap(), ["a", "c"]);
+        }
+    }
 }

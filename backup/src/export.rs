@@ -40,23 +40,34 @@ impl<'a> Contents<'a> {
         &self,
         mut take: impl FnMut(FileItem) -> anyhow::Result<()>,
     ) -> anyhow::Result<u64> {
-        let rebuild = |shard, depth| self.archive(shard).with_tail(self.manifest, depth);
-        let mut homes = Homes::new(self.manifest.shards.iter().map(|part| part.shard));
-        let mut keys = 0;
+        let (mut homes, mut keys) =
+            (Homes::new(self.manifest.shards.iter().map(|part| part.shard)), 0);
         for part in &self.manifest.shards {
             let name = self.manifest.object_name(part);
-            if self.loaded.contains(&part.shard) {
-                let mut replay = rebuild(part.shard, Depth::Keys)?;
-                homes.settle(part.shard, &mut replay, |home| rebuild(home, Depth::Transactions))?;
-                keys += read_file(&name, replay.into_file(), &mut take)?;
-            } else {
-                let (count, listed) =
-                    (read_file(&name, self.objects.open(&name)?, &mut take)?, part.keys);
-                ensure!(count == listed, "{name} has {count} keys, the manifest says {listed}");
-                keys += count;
-            }
+            let (count, listed) =
+                (read_file(&name, self.file(part, &mut homes)?, &mut take)?, part.keys);
+            ensure!(
+                count == listed || self.loaded.contains(&part.shard),
+                "{name} has {count} keys, the manifest says {listed}"
+            );
+            keys += count;
         }
         Ok(keys)
+    }
+
+    /// One shard as a checkpoint, with whole transactions.
+    pub(crate) fn file(
+        &self,
+        part: &ShardPart,
+        homes: &mut Homes,
+    ) -> anyhow::Result<Box<dyn Read + 'a>> {
+        if !self.loaded.contains(&part.shard) {
+            return self.objects.open(&self.manifest.object_name(part));
+        }
+        let rebuild = |shard, depth| self.archive(shard).with_tail(self.manifest, depth);
+        let mut replay = rebuild(part.shard, Depth::Keys)?;
+        homes.settle(part.shard, &mut replay, |home| rebuild(home, Depth::Transactions))?;
+        Ok(Box::new(replay.into_file()))
     }
 
     fn archive(&self, shard: u32) -> ShardArchive<'a> {

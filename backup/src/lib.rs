@@ -13,7 +13,7 @@
 //! The cores do no input or output: [`seal`] encrypts, [`manifest`] says what a backup consists of, [`retention`]
 //! which ones have had their time, [`archive`] what lies between them. Around them, [`store`] is the folder or the bucket and [`transfer`] moves one
 //! object there or back. [`rebuild`] makes a shard of them again, [`transactions`] makes the shards fit together, and
-//! [`drill`] proves that they can.
+//! [`drill`] proves that they can. [`moment`] finds the way to a state, and [`origin`] fills a new instance's shards with one.
 //! [`search`], [`export`] and [`deletion`] are what operators do, from the command line and from the dashboard.
 //! [`agent`] is what a node does for the sentinels.
 
@@ -28,6 +28,8 @@ pub mod drill;
 pub mod error;
 pub mod export;
 pub mod manifest;
+pub mod moment;
+pub mod origin;
 pub mod rebuild;
 pub mod retention;
 pub mod seal;

@@ -18,6 +18,7 @@ pub trait Objects {
 }
 
 /// A store with its keys, for a thread that may block.
+#[derive(Clone)]
 pub struct Vault {
     pub store: Store,
     pub keys: KeyRing,

@@ -58,7 +58,7 @@ impl Holds {
 
     /// A restore that ends takes its mark away. One that stays means a cluster that is only partly filled, whose
     /// backups are no substitute for this one.
-    fn hold(&self, now_ms: u64) -> bool {
+    pub(crate) fn hold(&self, now_ms: u64) -> bool {
         self.pinned || self.read_ms.is_some_and(|ms| now_ms < ms.saturating_add(BEFORE_LOSS_MS))
     }
 

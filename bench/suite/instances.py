@@ -1,6 +1,7 @@
 """Many instances on one installation."""
 
 import contextlib
+import json
 import os
 import signal
 import statistics
@@ -12,6 +13,8 @@ from .run import Run, running
 from .systems import Holdfast, memory_bytes, timed
 
 IDLE_INSTANCES = 200
+RATE_LIMIT = 20_000
+LIMITED = f"flooded, with a `rate-limit` of {RATE_LIMIT:,}"
 
 
 @contextlib.contextmanager
@@ -34,8 +37,8 @@ def many(run: Run) -> None:
     if not run.wants(create, cpu, memory, busy, killed):
         return
     with installation(run) as system:
-        def rate() -> float:
-            return float(system.load("--mix", "set", "-r", 100_000, "--seconds", 2 * run.options.seconds)["throughput_per_second"])
+        def rate(of: Holdfast) -> float:
+            return float(of.load("--mix", "set", "-r", 100_000, "--seconds", 2 * run.options.seconds)["throughput_per_second"])
 
         def percent() -> float:
             nodes = system.stores()
@@ -53,7 +56,7 @@ def many(run: Run) -> None:
             assert len({client.reply() for client in clients}) == 1
             return time.monotonic() - begun
 
-        alone, instances, seconds = median(run, rate), [], []
+        instances, seconds = [], []
         for number in range(IDLE_INSTANCES):
             begun = time.monotonic()
             instances.append(system.create(f"team-{number}", "--memory", "8mb"))
@@ -64,7 +67,8 @@ def many(run: Run) -> None:
         time.sleep(20)
         run.state(cpu, "% of a core", {"Holdfast": median(run, percent)}, most=5)
         run.state(memory, "MiB", {"Holdfast": max(memory_bytes(pid, "VmRSS") for pid in system.stores()) / 2**20}, most=300)
-        run.state(busy, "× alone", {"Holdfast": median(run, rate) / alone}, least=0.95)
+        with installation(run) as alone:
+            run.state(busy, "× alone", {"Holdfast": median(run, lambda: rate(system) / rate(alone))}, least=0.95)
         with contextlib.ExitStack() as opened:
             clients = [opened.enter_context(instance.connect()) for instance in instances]
             run.state(killed, "s", {"Holdfast": median(run, outage)}, most=1)
@@ -72,11 +76,13 @@ def many(run: Run) -> None:
 
 def neighbours(run: Run) -> None:
     name = "Instances: p99 beside one that is"
-    if not run.wants(*(f"{name} {state}" for state in ("full", "flooded", "in endless scripts"))):
+    if not run.wants(*(f"{name} {state}" for state in ("full", "flooded", LIMITED, "in endless scripts"))):
         return
+    flood = ["--mix", "get,set", "-r", "10000", "-c", "200", "-P", "16"]
     loads = {
         "full": ["--mix", "set", "-d", "1000", "-r", "10000000", "--rate", "5000"],
-        "flooded": ["--mix", "get,set", "-r", "10000", "-c", "200", "-P", "16"],
+        "flooded": flood,
+        LIMITED: flood,
         "in endless scripts": ["--command", "EVAL while(true)do(tostring)(1)end 0", "-c", "1"],
     }
     with installation(run) as system:
@@ -87,6 +93,7 @@ def neighbours(run: Run) -> None:
             return float(quiet.load(*load, "--seconds", 2 * run.options.seconds)["latency_ms"]["p99"])
 
         for state, load in loads.items():
+            system.order("--instance", "noisy", "parameters", "set", f"rate-limit={RATE_LIMIT * (state == LIMITED)}")
             before = median(run, p99)
             with noisy.loaded(*load, "--allow-errors"):
                 ratio = median(run, p99) / before
@@ -95,17 +102,20 @@ def neighbours(run: Run) -> None:
                 noisy.call("FLUSHALL", "SYNC")
 
 
-def clone(run: Run) -> None:
-    name, keys, file = "Instances: clone of 1 GB", 1_000_000, run.folder / "clone.rdb"
+def restore(run: Run) -> None:
+    name, keys, file = "Instances: restore of 1 GB into a new one", 1_000_000, run.folder / "clone.rdb"
     if not run.wants(name):
         return
     write_rdb(file, keys, 1000)
     with installation(run) as system:
         system.create("shop", "--memory", "1500mb")
         system.order("--instance", "shop", "import", file)
+        backup = json.loads(system.order("--instance", "shop", "backup", "create"))["id"]
+        # The first backup is drilled, which is no part of a restore.
+        system.order("delete", "shop", "--yes", "shop", "--no-backup")
 
         def once() -> float:
-            seconds = timed(lambda: system.create("shop-test", "--from", "shop"))
+            seconds = timed(lambda: system.create("shop-test", "--from", "shop", "--backup", backup))
             system.order("delete", "shop-test", "--yes", "shop-test", "--no-backup")
             return seconds
 
@@ -115,4 +125,4 @@ def clone(run: Run) -> None:
     run.compare(name, "s", seconds, 1 / 1.5)
 
 
-PARTS = [many, neighbours, clone]
+PARTS = [many, neighbours, restore]

@@ -9,7 +9,6 @@ use holdfast_cli::client::{ClientTls, Connection, Uri};
 use holdfast_platform::clock;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
-use std::path::Path;
 use std::process::Stdio;
 use tempfile::TempDir;
 
@@ -278,7 +277,8 @@ async fn an_instance_is_cloned_and_comes_back_after_its_deletion() {
     let uri = create(&cluster, "shop --memory 24mb --shards 2").await;
     ask(&cluster, "--instance shop parameters set timeout=700 backup-log-interval=1").await;
     let mut shop = open(&cluster, &uri).await;
-    populate(&mut shop).await;
+    crate::content::populate(&mut shop).await;
+    reply(&mut shop, "MSET key:1 a key:2 b key:3 c key:4 d").await;
     let early = content(&mut shop).await;
     let moment = clock::wall_ms();
     soon("the moment has passed", async || clock::wall_ms() > moment + 100).await;
@@ -297,6 +297,7 @@ async fn an_instance_is_cloned_and_comes_back_after_its_deletion() {
     };
     assert_like_shop(&format!("then --from shop --at {moment} --shards 1"), &early, 1).await;
     assert_like_shop("now --from shop", &late, 2).await;
+    assert_like_shop("wide --from now --shards 3", &late, 3).await;
     let rule = ["--instance", "then", "colocation", "set", "prefix key:"];
     assert!(clusters::run(&cluster.folder, &rule).await.status.success());
     assert_like_shop("ruled --from then --shards 2", &early, 2).await;
@@ -305,6 +306,7 @@ async fn an_instance_is_cloned_and_comes_back_after_its_deletion() {
     call(&mut shop, &["SET", "last", "word"]).await;
     let last = content(&mut shop).await;
     let deleted = ask(&cluster, "delete shop --yes shop").await;
+    assert_eq!(ask(&cluster, "list").await["deleted"][0]["last_backup"], deleted["backup"]);
     assert_like_shop("by-name --from shop", &last, 2).await;
     let advice = deleted["restore"].as_str().unwrap();
     assert_like_shop(advice.strip_prefix("holdfast create ").unwrap(), &last, 2).await;
@@ -316,27 +318,41 @@ async fn an_instance_is_cloned_and_comes_back_after_its_deletion() {
     soon("its former URI works again", async || try_open(&cluster, &uri).await.is_ok()).await;
 }
 
-/// Starts a clone that stays incomplete: it is stopped at the read of an object of its backup, which has become a pipe.
-async fn begin_clone(cluster: &Cluster, backup: &str) -> std::process::Child {
-    let line = format!("create copy --from shop --backup {backup}");
+#[tokio::test]
+async fn no_write_that_was_acknowledged_is_missing_in_the_last_backup() {
+    let (_folder, cluster) = installation(3).await;
+    let mut shop = open(&cluster, &create(&cluster, "shop --memory 16mb").await).await;
+    let mut acknowledged = 0;
+    let write = async {
+        while let Ok(Some(count)) = shop.call(&["INCR", "count"]).await.map(|it| it.as_integer()) {
+            acknowledged = count;
+        }
+    };
+    tokio::join!(write, ask(&cluster, "delete shop --yes shop"));
+    let mut again = open(&cluster, &create(&cluster, "shop --from shop").await).await;
+    let count: i64 = reply(&mut again, "GET count").await.parse().unwrap();
+    assert!(
+        acknowledged > 0 && (acknowledged..=acknowledged + 1).contains(&count),
+        "{count} {acknowledged}"
+    );
+}
+
+/// Starts a clone that does not end: a checkpoint of its backup has become a pipe, which the node waits at.
+async fn begin_clone(cluster: &Cluster, name: &str, backup: &str) -> std::process::Child {
+    let line = format!("create {name} --from shop --backup {backup}");
     let mut command = clusters::command(&cluster.folder, &words(&line));
     let child = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
-    soon("the clone has begun", async || listed(cluster, "health").await[1] == "incomplete").await;
+    soon("the clone has begun", async || {
+        listed(cluster, "progress").await[1]
+            .as_str()
+            .is_some_and(|text| text.starts_with("it loads"))
+    })
+    .await;
     child
 }
 
-fn make_pipes_of_checkpoints(backup: &Path) {
-    for entry in std::fs::read_dir(backup).unwrap() {
-        let path = entry.unwrap().path();
-        if path.to_string_lossy().contains(".rdb") {
-            std::fs::remove_file(&path).unwrap();
-            assert!(std::process::Command::new("mkfifo").arg(&path).status().unwrap().success());
-        }
-    }
-}
-
 #[tokio::test]
-async fn a_clone_that_fails_is_gone_and_one_that_is_killed_admits_nobody() {
+async fn a_clone_that_fails_is_gone_and_one_whose_processes_are_killed_goes_on() {
     let (folder, cluster) = installation(1).await;
     let mut shop = open(&cluster, &create(&cluster, "shop --memory 16mb").await).await;
     for key in 0..24 {
@@ -344,34 +360,70 @@ async fn a_clone_that_fails_is_gone_and_one_that_is_killed_admits_nobody() {
     }
     let backup =
         ask(&cluster, "--instance shop backup create").await["id"].as_str().unwrap().to_owned();
-    assert_refused(
-        &cluster,
-        &format!("create copy --from shop --backup {backup} --memory 4mb"),
-        "give more with --memory\nNothing is left of copy",
-    )
-    .await;
+    for (options, reason) in [
+        (&*format!("--backup {backup} --memory 4mb"), "give it more\nNothing is left of copy"),
+        ("--backup ../../other", "has no backup"),
+        ("--at 2020-01-01T00:00:00Z", "the first moment is"),
+    ] {
+        assert_refused(&cluster, &format!("create copy --from shop {options}"), reason).await;
+    }
     assert_eq!(listed(&cluster, "name").await, json!(["default", "shop"]));
 
     let id = listed(&cluster, "id").await[1].as_str().unwrap().to_owned();
-    make_pipes_of_checkpoints(&folder.path().join("backups").join(id).join("full").join(&backup));
-    let interrupted = begin_clone(&cluster, &backup).await;
+    let files =
+        std::fs::read_dir(folder.path().join("backups").join(id).join("full").join(&backup))
+            .unwrap();
+    let checkpoint = files
+        .map(|it| it.unwrap().path())
+        .find(|it| it.to_string_lossy().contains(".rdb"))
+        .unwrap();
+    let aside = folder.path().join("checkpoint");
+    std::fs::rename(&checkpoint, &aside).unwrap();
+    assert!(std::process::Command::new("mkfifo").arg(&checkpoint).status().unwrap().success());
+
+    let interrupted = begin_clone(&cluster, "again", &backup).await;
     kill_process(Pid::from_child(&interrupted), Signal::INT).unwrap();
     let said = String::from_utf8(interrupted.wait_with_output().unwrap().stderr).unwrap();
-    assert!(said.contains("interrupted\nNothing is left of copy"), "{said}");
+    assert!(said.contains("interrupted\nNothing is left of again"), "{said}");
     assert_eq!(listed(&cluster, "name").await, json!(["default", "shop"]));
 
-    let mut killed = begin_clone(&cluster, &backup).await;
+    let mut killed = begin_clone(&cluster, "copy", &backup).await;
     killed.kill().unwrap();
     killed.wait().unwrap();
-    for line in
-        ["--instance copy connection", "--instance copy auth rotate", "create other --from copy"]
-    {
-        assert_refused(&cluster, line, "holdfast delete copy").await;
+    for line in ["--instance copy connection", "create other --from copy"] {
+        assert_refused(&cluster, line, "is being filled").await;
     }
-    let status = clusters::run(&cluster.folder, &["status"]).await;
-    assert!(
-        !status.status.success()
-            && String::from_utf8_lossy(&status.stdout).contains("copy is incomplete")
-    );
-    assert_eq!(ask(&cluster, "delete copy --yes copy").await["backup"], Value::Null);
+    let options = cluster.options().clone();
+    cluster.kill_all();
+    std::fs::rename(&aside, &checkpoint).unwrap();
+    let cluster = Cluster::start(folder.path(), &options).await.unwrap();
+    soon("it is filled", async || listed(&cluster, "health").await[1] == "healthy").await;
+    let uri = uri_in(&ask(&cluster, "--instance copy connection").await);
+    assert_eq!(reply(&mut open(&cluster, &uri).await, "DBSIZE").await, "24");
+    let shards = || {
+        let entries =
+            std::fs::read_dir(folder.path().join("node-1")).unwrap().map(|it| it.unwrap().path());
+        entries.filter(|it| it.is_dir() && it.to_string_lossy().contains("shard-")).count()
+    };
+    soon("the node has nothing of the others", async || shards() == 3).await;
+}
+
+#[tokio::test]
+async fn an_instance_has_the_port_that_it_asks_for() {
+    let (_folder, cluster) = installation(1).await;
+    let port = cluster.options().port + 90;
+    let taken = std::net::TcpListener::bind(("127.0.0.1", port)).unwrap();
+    let line = format!("shop --memory 8mb --port {port}");
+    assert_refused(&cluster, &format!("create {line}"), "another program has it").await;
+    drop(taken);
+    let uri = create(&cluster, &line).await;
+    assert!(uri.ends_with(&format!(":{port}")), "{uri}");
+    let mut client = open(&cluster, &uri.replace("shop.default:", ":")).await;
+    assert_eq!(reply(&mut client, "CONFIG GET maxmemory").await, format!("maxmemory {}", 8 << 20));
+    assert_refused(
+        &cluster,
+        &format!("create blog --memory 8mb --port {port}"),
+        "shop has the port",
+    )
+    .await;
 }

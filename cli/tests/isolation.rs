@@ -8,7 +8,8 @@ use crate::clusters::soon;
 use crate::content::{Content, call, content, texts};
 use crate::instances::{create, installation, open, reply};
 use holdfast_chaos_tests::harness::Cluster;
-use holdfast_cli::client::Connection;
+use holdfast_cli::client::{Connection, Uri};
+use holdfast_platform::http;
 use holdfast_proto::command::docs::{Argument, ArgumentKind};
 use holdfast_proto::command::{self, CommandSpec, Group};
 use std::time::Duration;
@@ -61,6 +62,32 @@ async fn walk(cluster: &Cluster, walker: &str, holder: &str) {
     }
     assert!(!reply(&mut own, "INFO commandstats").await.contains("cmdstat_lolwut"));
     listeners.assert_deaf_to(INTRUDER, &mut own).await;
+    let counted = counted_for(cluster, "lolwut").await;
+    assert!(
+        counted.contains(&instance_of(walker)) && !counted.contains(&instance_of(holder)),
+        "{counted:?}"
+    );
+}
+
+fn instance_of(uri: &str) -> String {
+    let user = Uri::parse(uri).unwrap().user.unwrap_or_default();
+    user.split_once('.').map_or("default", |(instance, _)| instance).to_owned()
+}
+
+/// The instances for which the proxy's metrics count a command. They show nothing that a client has sent.
+async fn counted_for(cluster: &Cluster, command: &str) -> Vec<String> {
+    let topology = cluster.sentinels().status().await.unwrap().topology.unwrap();
+    let page = http::read(&topology.proxies[0].admin_addr, "/metrics", 16 << 20).await.unwrap();
+    let page = String::from_utf8(page.into_body().to_vec()).unwrap();
+    assert!(!page.contains(MARK));
+    let samples = page.lines().filter(|line| line.contains(&format!("cmd=\"{command}\"")));
+    samples
+        .map(|line| {
+            line.split_once("cache=\"")
+                .map_or("default", |it| it.1.split('"').next().unwrap())
+                .to_owned()
+        })
+        .collect()
 }
 
 /// Returns the digest of a script.

@@ -97,6 +97,22 @@ impl StoredState {
         }
     }
 
+    /// The index of the state with which the shard of a restored instance begins. No entry there has so early a term.
+    pub const ORIGIN: LogIndex = LogIndex(Self::GENESIS.0 + 1);
+
+    /// The first write of a founding member that begins with a checkpoint at [`Self::ORIGIN`].
+    pub fn founding_from_origin(shard: ShardId, raft_id: RaftId, voters: &[RaftId]) -> LogWrite {
+        let Self { checkpoint, hard_state, .. } = Self::founding(raft_id, voters);
+        LogWrite {
+            shard,
+            raft_id,
+            reset: Some(CheckpointMeta { index: Self::ORIGIN, ..checkpoint }),
+            hard_state: Some(HardState { commit: Self::ORIGIN, ..hard_state }),
+            sync: true,
+            ..Default::default()
+        }
+    }
+
     /// In what it contradicts itself, for people.
     pub fn contradiction(&self) -> Option<String> {
         let (last, last_term) = self.last;

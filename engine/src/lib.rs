@@ -49,7 +49,9 @@ mod testing;
 
 pub use apply::audit::AuditPosition;
 pub use apply::replay;
-pub use checkpoint::{CheckpointOutlet, CheckpointStep, CheckpointSummary, LoadError, TrialLoad};
+pub use checkpoint::{
+    CheckpointOutlet, CheckpointStep, CheckpointSummary, KeyLoad, LoadError, TrialLoad,
+};
 pub use config::{EngineConfig, EngineLimits};
 pub use engine::{Engine, Stats};
 pub use execute::{

@@ -360,6 +360,8 @@ pub struct LinkTable {
     ids: AtomicU64,
     /// The links of all the node's tables.
     on_node: Arc<AtomicUsize>,
+    /// Changed only while `links` is held.
+    is_shut: AtomicBool,
 }
 
 impl LinkTable {
@@ -371,7 +373,12 @@ impl LinkTable {
     pub fn open(&self, worker: WorkerId) -> Arc<Link> {
         let id = self.ids.fetch_add(1, Ordering::Relaxed) + 1;
         let link = Link::new(id, worker, Arc::clone(&self.ledger));
-        let former = lock(&self.links).insert(worker, Arc::clone(&link));
+        let mut links = lock(&self.links);
+        if self.is_shut.load(Ordering::Relaxed) {
+            link.close();
+        }
+        let former = links.insert(worker, Arc::clone(&link));
+        drop(links);
         self.version.fetch_add(1, Ordering::Release);
         self.subscribers.open(worker, link.id);
         match former {
@@ -379,6 +386,13 @@ impl LinkTable {
             None => _ = self.on_node.fetch_add(1, Ordering::Relaxed),
         }
         link
+    }
+
+    /// While it is shut, all its links are closed, so no client hears of anything.
+    pub(crate) fn set_shut(&self, is_shut: bool) {
+        let links = lock(&self.links);
+        self.is_shut.store(is_shut, Ordering::Relaxed);
+        links.values().filter(|_| is_shut).for_each(|link| link.close());
     }
 
     /// Forgets a link, unless its worker has a newer one.

@@ -14,6 +14,8 @@ use std::time::Duration;
 pub struct LinkTables {
     /// A table lives for as long as its instance has a link or a replica here.
     tables: Mutex<BTreeMap<InstanceId, Weak<LinkTable>>>,
+    /// Those of instances that are not published.
+    shut: Mutex<BTreeMap<InstanceId, Arc<LinkTable>>>,
     count: Arc<AtomicUsize>,
     /// Version of the cluster's metadata that this node acts by.
     follows: AtomicU64,
@@ -32,6 +34,14 @@ impl LinkTables {
         })
     }
 
+    /// Closes the links of exactly these instances, and any that open later.
+    pub fn shut_only(&self, instances: impl Iterator<Item = InstanceId>) {
+        let now: BTreeMap<_, _> = instances.map(|id| (id, self.of(id))).collect();
+        let mut shut = lock(&self.shut);
+        shut.iter().chain(&now).for_each(|(id, table)| table.set_shut(now.contains_key(id)));
+        *shut = now;
+    }
+
     /// The executors have been given the settings of this version of the metadata.
     pub fn follow(&self, version: u64) {
         // Ahead of the broadcast: a link that opens meanwhile hears of it in one way or the other.
@@ -43,7 +53,7 @@ impl LinkTables {
         living.iter().for_each(|table| table.broadcast(&Response::Follows { version }));
     }
 
-    pub(crate) fn followed_version(&self) -> u64 {
+    pub fn followed_version(&self) -> u64 {
         self.follows.load(Ordering::SeqCst)
     }
 
@@ -86,6 +96,18 @@ mod tests {
         assert_eq!(told(), [true, true]);
         links[1].hear(Duration::ZERO);
         assert_eq!(all.count_heard(Duration::ZERO), 1);
+    }
+
+    #[test]
+    fn a_shut_instance_has_only_closed_links() {
+        let all = LinkTables::default();
+        let (shop, blog) = (all.of(InstanceId(1)), all.of(InstanceId(2)));
+        let before = [shop.open(WorkerId(1)), blog.open(WorkerId(2))];
+        all.shut_only([InstanceId(1)].into_iter());
+        let during = shop.open(WorkerId(3));
+        all.shut_only([].into_iter());
+        let links = [&before[0], &before[1], &during, &shop.open(WorkerId(4))];
+        assert_eq!(links.map(|link| link.try_take().1), [true, false, true, false]);
     }
 
     #[test]

@@ -6,6 +6,7 @@
 use crate::ids::{InstanceId, ShardId};
 use crate::v1;
 use std::mem::swap;
+use std::str::FromStr;
 
 /// The name of [`InstanceId::DEFAULT`].
 pub const DEFAULT_NAME: &str = "default";
@@ -38,6 +39,31 @@ pub fn login(instance: &str, user: &str) -> String {
     if instance == DEFAULT_NAME { user.to_owned() } else { format!("{instance}.{user}") }
 }
 
+impl v1::Instance {
+    /// Whether clients may use it: it is neither being filled nor deleted.
+    pub fn is_published(&self) -> bool {
+        self.restore.is_none() && self.deleting_from == 0
+    }
+}
+
+/// `SHARD:INDEX:RECORD`.
+impl FromStr for v1::LogPosition {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let wrong = || format!("'{text}' is no entry like 2:10433:0; `backup log` shows them");
+        let numbers: Result<Vec<u64>, _> = text.split(':').map(str::parse).collect();
+        let Ok([shard, index, record]) = numbers.as_deref() else { return Err(wrong()) };
+        let small = |number: u64| u32::try_from(number).map_err(|_| wrong());
+        Ok(Self { shard: small(*shard)?, index: *index, record: small(*record)? })
+    }
+}
+
+/// `HOST:PORT` with another port.
+pub fn with_port(addr: &str, port: u32) -> String {
+    format!("{}:{port}", addr.rsplit_once(':').map_or(addr, |(host, _)| host))
+}
+
 impl v1::Topology {
     /// Any but `default`, which has no entry.
     pub fn instance(&self, id: InstanceId) -> Option<&v1::Instance> {
@@ -58,6 +84,21 @@ impl v1::Topology {
     /// Of an installation: all, `default` first.
     pub fn instance_ids(&self) -> impl Iterator<Item = InstanceId> {
         std::iter::once(InstanceId::DEFAULT).chain(self.instances.iter().map(v1::Instance::id))
+    }
+
+    /// Of an installation: those that clients may use, `default` first.
+    pub fn published_ids(&self) -> impl Iterator<Item = InstanceId> {
+        self.instance_ids().filter(|id| self.instance(*id).is_none_or(v1::Instance::is_published))
+    }
+
+    /// How an instance is being filled, if it is.
+    pub fn restore_of(&self, id: InstanceId) -> Option<&v1::Restore> {
+        self.instance(id)?.restore.as_ref()
+    }
+
+    /// Without those that are still being filled, and so are not expected to serve.
+    pub fn filled_shards(&self) -> impl Iterator<Item = &v1::ShardInfo> {
+        self.shards.iter().filter(|shard| self.restore_of(shard.instance()).is_none())
     }
 
     /// Whose `spec` it has: the instance of a view, and `default` for an installation.
@@ -112,6 +153,9 @@ impl v1::Topology {
         if id != InstanceId::DEFAULT {
             let mut own = self.instance(id)?.clone();
             view.swap_own(&mut own);
+            for proxy in view.proxies.iter_mut().filter(|_| own.port > 0) {
+                proxy.client_addr = with_port(&proxy.client_addr, own.port);
+            }
             view.instances.push(own);
         }
         Some(view)
@@ -173,6 +217,7 @@ impl v1::StatusReply {
         let of_node = |node: &v1::NodeStatus| v1::NodeStatus {
             replicas: node.replicas.iter().filter(|it| is_own(it.shard)).cloned().collect(),
             missed_by: node.missed_by.clone(),
+            loads: node.loads.iter().filter(|it| is_own(it.shard)).cloned().collect(),
             ..*node
         };
         let is_default = id == InstanceId::DEFAULT;
@@ -192,6 +237,7 @@ impl v1::StatusReply {
             resharding: self.resharding.clone().filter(|_| is_resharded),
             traffic: self.traffic.clone().filter(|_| is_default),
             instance_backups: Default::default(),
+            deleted: Vec::new(),
             topology: Some(topology),
         })
     }

@@ -560,9 +560,13 @@ impl SentinelClient {
     }
 
     /// By its uuid, so that a repeated call cannot hit a new instance of the same name.
-    pub async fn delete_instance(&self, uuid: Bytes) -> Result<(), ClientError> {
+    pub async fn delete_instance(
+        &self,
+        uuid: Bytes,
+        after_backup: bool,
+    ) -> Result<(), ClientError> {
         let (secret, author) = (self.shared.secret.clone(), self.author());
-        let request = v1::DeleteInstanceRequest { secret, author, uuid };
+        let request = v1::DeleteInstanceRequest { secret, author, uuid, after_backup };
         self.change(request, |mut stub, r| async move { stub.delete_instance(r).await }).await?;
         Ok(())
     }

@@ -5,6 +5,7 @@ use crate::clock;
 use crate::core::{ClientKey, Denial, Referral};
 use crate::proxy_protocol;
 use crate::shell::Shell;
+use crate::turns::Place;
 use crate::visit::{Origin, Visit, host_label};
 use crate::worker::{Thread, Worker};
 use bytes::{Buf, BytesMut};
@@ -49,9 +50,16 @@ const KEEPALIVE_MAX: Duration = Duration::from_secs(32_767);
 const TLS_HANDSHAKE_RECORD: u8 = 0x16;
 /// Reads in a row before other tasks get their turn.
 const READS_PER_TURN: usize = 8;
+/// While instances take turns. The second mostly finds that there is no more.
+const READS_PER_CONTENDED_TURN: usize = 2;
 
-/// Accepts clients for as long as the worker lives.
-pub(crate) async fn accept(worker: Rc<Worker>, listener: TcpListener, tls: Option<TlsSettings>) {
+/// Accepts clients for as long as the worker lives. `port_of`: see [`Origin`].
+pub(crate) async fn accept(
+    worker: Rc<Worker>,
+    listener: TcpListener,
+    tls: Option<TlsSettings>,
+    port_of: Option<InstanceId>,
+) {
     loop {
         while worker.handshakes.waiting.get() >= HANDSHAKES_MAX {
             tokio::time::sleep(Duration::from_millis(1)).await;
@@ -67,7 +75,7 @@ pub(crate) async fn accept(worker: Rc<Worker>, listener: TcpListener, tls: Optio
         };
         prepare(&stream, worker.default.core.borrow().keepalive());
         let acceptor = tls.as_ref().map(|tls| TlsAcceptor::from(tls.current()));
-        tokio::task::spawn_local(greet(worker.clone(), stream, addr, acceptor));
+        tokio::task::spawn_local(greet(worker.clone(), stream, addr, acceptor, port_of));
     }
 }
 
@@ -76,6 +84,7 @@ async fn greet(
     mut stream: TcpStream,
     mut addr: SocketAddr,
     acceptor: Option<TlsAcceptor>,
+    port_of: Option<InstanceId>,
 ) {
     if worker.proxy_protocol {
         let stranger = worker.handshakes.silent.enter();
@@ -98,8 +107,8 @@ async fn greet(
         return tracing::debug!(peer = %addr, "not in the allow-list: connection closed");
     }
     match acceptor {
-        None => serve(worker, ClientSocket::plain(stream), addr, None).await,
-        Some(acceptor) => handshake(worker, stream, addr, acceptor).await,
+        None => serve(worker, ClientSocket::plain(stream), addr, None, port_of).await,
+        Some(acceptor) => handshake(worker, stream, addr, acceptor, port_of).await,
     }
 }
 
@@ -121,7 +130,13 @@ fn keep_alive(stream: &TcpStream, keepalive: Option<Duration>) {
     }
 }
 
-async fn handshake(worker: Rc<Worker>, stream: TcpStream, addr: SocketAddr, acceptor: TlsAcceptor) {
+async fn handshake(
+    worker: Rc<Worker>,
+    stream: TcpStream,
+    addr: SocketAddr,
+    acceptor: TlsAcceptor,
+    port_of: Option<InstanceId>,
+) {
     // On the heap, or its kilobytes would stay in the task for as long as the client does.
     let secured = Box::pin(secure(&worker.handshakes, stream, &acceptor));
     match tokio::time::timeout(HANDSHAKE_TIMEOUT, secured).await {
@@ -140,7 +155,7 @@ async fn handshake(worker: Rc<Worker>, stream: TcpStream, addr: SocketAddr, acce
         Ok(Ok(stream)) => {
             let host = &worker.thread.config.announce_host;
             let label = stream.get_ref().1.server_name().and_then(|name| host_label(name, host));
-            serve(worker, stream, addr, label).await;
+            serve(worker, stream, addr, label, port_of).await;
         }
     }
 }
@@ -284,6 +299,7 @@ pub(crate) struct Connection<S: ?Sized = dyn AsyncWrite + Unpin> {
     is_limited: Cell<bool>,
     /// Of a write. It is not tried again: TLS may have taken bytes that are still in the output.
     failure: RefCell<Option<io::Error>>,
+    place: Rc<Place>,
     stream: RefCell<S>,
 }
 
@@ -307,17 +323,18 @@ impl Connection {
     }
 }
 
-/// `label`: see [`Origin`].
+/// `label` and `port_of`: see [`Origin`].
 pub(crate) async fn serve<S>(
     worker: Rc<Worker>,
     mut stream: S,
     addr: SocketAddr,
     label: Option<Box<str>>,
+    port_of: Option<InstanceId>,
 ) where
     S: AsyncRead + AsyncWrite + OverTcp + Unpin + 'static,
 {
     let local_addr = stream.tcp().and_then(|socket| socket.local_addr().ok()).unwrap_or(addr);
-    let origin = Origin { addr, local_addr, label };
+    let origin = Origin { addr, local_addr, label, port_of };
     let _counted = Waits::new(&worker.connections);
     // On the heap, like all that only the beginning of a connection needs.
     let Some(mut visit) = Box::pin(begin(&worker, &mut stream, origin)).await else { return };
@@ -328,6 +345,7 @@ pub(crate) async fn serve<S>(
         is_reading: Cell::new(false),
         is_limited: Cell::new(true),
         failure: RefCell::default(),
+        place: Rc::default(),
         stream: RefCell::new(stream),
     });
     attach(&visit, &connection);
@@ -443,7 +461,9 @@ fn poll_client<S: AsyncRead + AsyncWrite + OverTcp + Unpin>(
     if let Some(error) = connection.failure.take() {
         return Poll::Ready(Err(error));
     }
-    for _ in 0..READS_PER_TURN {
+    let reads =
+        if shell.thread.contention.exists() { READS_PER_CONTENDED_TURN } else { READS_PER_TURN };
+    for number in 0..reads {
         // Not being able to write must not keep from reading: a client may send a long pipeline
         // before it reads the first reply.
         match poll_write(shell, key, stream, cx)? {
@@ -462,6 +482,9 @@ fn poll_client<S: AsyncRead + AsyncWrite + OverTcp + Unpin>(
             let counts = || shell.core.borrow().ends_with_hang_up(key);
             return poll_hang_up(stream.tcp(), timer, counts, cx).map(|()| Ok(None));
         }
+        if number == 0 && !shell.take_turn(&connection.place, cx) {
+            return Poll::Pending;
+        }
         let read = poll_read(&shell.thread, stream, cx);
         connection.is_reading.set(read.is_pending());
         let has_read = match read? {
@@ -471,6 +494,7 @@ fn poll_client<S: AsyncRead + AsyncWrite + OverTcp + Unpin>(
                 true
             }
             Poll::Ready(Some(chunk)) => {
+                shell.thread.contention.note_input(shell.instance);
                 shell.core.borrow_mut().client_data(key, chunk, clock::now());
                 shell.settle(Some(key.index));
                 true

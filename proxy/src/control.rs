@@ -177,7 +177,7 @@ impl ControlLoop {
                     }
                     let topology = self.topology.borrow_and_update().clone();
                     if topology.version > 0 {
-                        let instances = topology.instance_ids().collect();
+                        let instances = topology.published_ids().collect();
                         self.workers.follow(topology);
                         self.register(registration::Input::Instances(instances));
                     }

@@ -5,7 +5,7 @@ use holdfast_proto::v1;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
-/// Finds instances by name, and makes each one's view when it is first needed.
+/// Finds instances by name, and makes each one's view when it is first needed. One that is not published counts as deleted.
 pub(crate) struct Installation {
     whole: Arc<v1::Topology>,
     /// All but `default`.
@@ -22,9 +22,10 @@ struct Part {
 
 impl Installation {
     pub(crate) fn new(whole: Arc<v1::Topology>) -> Arc<Self> {
-        let names = whole.instances.iter().map(|it| (it.name.clone(), it.id())).collect();
+        let published = whole.instances.iter().filter(|it| it.is_published());
+        let names = published.map(|it| (it.name.clone(), it.id())).collect();
         let mut parts: BTreeMap<_, _> =
-            whole.instance_ids().map(|id| (id, Part::default())).collect();
+            whole.published_ids().map(|id| (id, Part::default())).collect();
         for (at, shard) in whole.shards.iter().enumerate() {
             if let Some(part) = parts.get_mut(&shard.instance()) {
                 part.shards.push(at);
@@ -35,7 +36,7 @@ impl Installation {
 
     /// Whether there is any besides `default`.
     pub(crate) fn has_instances(&self) -> bool {
-        !self.names.is_empty()
+        !self.whole.instances.is_empty()
     }
 
     /// Whether there is or was any besides `default`.
@@ -45,6 +46,13 @@ impl Installation {
 
     pub(crate) fn was_deleted(&self, name: &str) -> bool {
         self.whole.deleted_names.iter().any(|deleted| deleted == name)
+            || self.named(name).is_none() && self.whole.instances.iter().any(|it| it.name == name)
+    }
+
+    /// Those that instances have for themselves.
+    pub(crate) fn ports(&self) -> impl Iterator<Item = (u16, InstanceId)> {
+        let ports = self.whole.instances.iter().filter(|it| it.port > 0 && it.is_published());
+        ports.filter_map(|it| Some((it.port.try_into().ok()?, it.id())))
     }
 
     /// Any but `default`.
@@ -54,7 +62,7 @@ impl Installation {
 
     /// Any but `default`.
     pub(crate) fn instance(&self, id: InstanceId) -> Option<&v1::Instance> {
-        self.whole.instance(id)
+        self.whole.instance(id).filter(|it| it.is_published())
     }
 
     pub(crate) fn default_view(&self) -> Arc<v1::Topology> {

@@ -7,7 +7,8 @@
 //! A worker has a core, links and a worker id for each instance that its clients use; no core knows of another.
 //!
 //! In reading order: [`core`] is what a worker decides for one instance, without I/O; `shell`, `client_io` and `link_io` are
-//! the tasks around it; `worker` is the thread, and `visit` finds each connection's instance; `control` talks to the
+//! the tasks around it; `worker` is the thread, on which instances take `turns`; `visit` finds each connection's
+//! instance, which may have one of the `ports`; `control` talks to the
 //! sentinels, `siblings` to other proxies, and `admin` serves the `metrics`; `serve` is the life of the process.
 //!
 //! ```text
@@ -30,10 +31,12 @@ mod installation;
 mod link_io;
 mod metrics;
 mod own_address;
+mod ports;
 mod proxy_protocol;
 mod serve;
 mod shell;
 mod siblings;
+mod turns;
 mod under_way;
 mod visit;
 mod worker;

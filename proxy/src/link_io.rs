@@ -73,8 +73,11 @@ async fn connect(mtls: &Mtls, addr: &str) -> io::Result<Stream> {
 async fn serve(shell: &Rc<Shell>, link: LinkIndex, mut stream: Stream) -> io::Error {
     shell.core.borrow_mut().link_up(link, clock::now());
     let (mut buffer, mut input) = (BytesMut::new(), LinkInput::Done);
-    let (mut patience, mut pause) = (Patience::default(), None);
+    let (mut patience, mut pause, place) = (Patience::default(), None, Rc::default());
     let end = poll_fn(|cx| {
+        if !shell.take_turn(&place, cx) {
+            return Poll::Pending;
+        }
         // A node reads nothing while many answers wait for this worker. Each ping brings the task here.
         let is_heard = shell.core.borrow().is_link_heard(link);
         patience.change(if is_heard { Patience::Endless } else { Patience::Short }, stream.tcp());

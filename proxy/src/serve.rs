@@ -7,6 +7,7 @@ use crate::core::CoreConfig;
 use crate::core::registration::Registration;
 use crate::installation::Installation;
 use crate::own_address::{self, OwnAddress};
+use crate::ports::bind;
 use crate::siblings::Proof;
 use crate::worker::{self, ToWorker, WorkerStart};
 use anyhow::Context;
@@ -27,7 +28,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{Notify, mpsc};
 
 /// Connections that may wait to be accepted by one worker.
-const BACKLOG: i32 = 4096;
+pub(crate) const BACKLOG: i32 = 4096;
 
 /// Runs a proxy until SIGTERM or SIGINT, or until its cluster is founded anew.
 pub fn run(config: Config) -> anyhow::Result<()> {
@@ -233,17 +234,6 @@ fn bind_all(key: &str, addr: Option<SocketAddr>, count: usize) -> anyhow::Result
         listeners.push(listener);
     }
     Ok(listeners)
-}
-
-fn bind(addr: SocketAddr) -> std::io::Result<TcpListener> {
-    use socket2::{Domain, Protocol, Socket, Type};
-    let socket = Socket::new(Domain::for_address(addr), Type::STREAM, Some(Protocol::TCP))?;
-    socket.set_reuse_address(true)?;
-    socket.set_reuse_port(true)?;
-    socket.set_nonblocking(true)?;
-    socket.bind(&addr.into())?;
-    socket.listen(BACKLOG)?;
-    Ok(socket.into())
 }
 
 type Threads = Vec<JoinHandle<anyhow::Result<()>>>;

@@ -17,6 +17,7 @@ use crate::core::{
     WorkerCore,
 };
 use crate::link_io;
+use crate::turns::{Place, STEPS_PER_TURN, Turns};
 use crate::under_way::{Ticket, UnderWay};
 use crate::worker::{FromWorker, Thread, ToWorker};
 use bytes::Bytes;
@@ -30,7 +31,7 @@ use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::sync::{Arc, Mutex};
-use std::task::{Poll, Waker};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::task::JoinSet;
@@ -86,6 +87,7 @@ pub(crate) struct Shell {
     /// Other workers whose clients watch commands.
     monitoring: RefCell<Vec<usize>>,
     tick: Notify,
+    turns: Turns,
     dirty_clients: RefCell<Vec<ClientIndex>>,
     dirty_links: RefCell<Vec<LinkIndex>>,
     actions: RefCell<Vec<Action>>,
@@ -99,10 +101,16 @@ impl Shell {
         id: WorkerId,
         view: Arc<v1::Topology>,
     ) -> Rc<Self> {
+        let own_port = view
+            .instances
+            .first()
+            .and_then(|own| own.port.try_into().ok())
+            .filter(|port| *port > 0);
         let config = CoreConfig {
             seed: holdfast_platform::random::number(),
             latest_moment: shared.latest_moment.clone(),
             parsed_users: shared.parsed_users.clone(),
+            announce_port: own_port.unwrap_or(thread.config.announce_port),
             ..thread.config.clone()
         };
         let mut core = WorkerCore::new(config, id, Arc::clone(&view), clock::now());
@@ -124,6 +132,7 @@ impl Shell {
             under_way: UnderWay::default(),
             monitoring: RefCell::default(),
             tick: Notify::new(),
+            turns: Turns::default(),
             dirty_clients: RefCell::default(),
             dirty_links: RefCell::default(),
             actions: RefCell::default(),
@@ -142,6 +151,8 @@ impl Shell {
         let mut tasks = JoinSet::new();
         tasks.spawn_local(write_to_clients(self.clone()));
         tasks.spawn_local(tick(self.clone()));
+        let shell = self.clone();
+        tasks.spawn_local(async move { shell.turns.deal().await });
         self.tasks.replace(Some(tasks));
         self.links.borrow().iter().for_each(|link| self.run_link(*link));
         self.exchange_stats(Usage::now());
@@ -158,6 +169,7 @@ impl Shell {
     /// Ends its tasks, and with them its links.
     pub(crate) fn sleep(&self) {
         if self.tasks.take().is_some() {
+            self.turns.end();
             self.thread.links.update(|links| links - self.links.borrow().len());
             self.core.borrow_mut().reset_links();
         }
@@ -327,6 +339,12 @@ impl Shell {
         let _ = worker.send(ToWorker::Shell(self.instance, message));
     }
 
+    /// See [`Turns::take`].
+    #[inline]
+    pub(crate) fn take_turn(&self, place: &Rc<Place>, cx: &Context<'_>) -> bool {
+        self.turns.take(&self.thread.contention, place, cx)
+    }
+
     /// Takes a pending order to drop a link's connection.
     pub(crate) fn take_link_close(&self, link: LinkIndex) -> bool {
         self.link_closes.borrow_mut().get_mut(link.index()).is_some_and(std::mem::take)
@@ -351,19 +369,36 @@ impl Shell {
     }
 }
 
-/// One task does it for all, which is cheaper than to run each client's own. A turn is for all who wait: with fewer,
-/// links and busy clients would bring more than leaves.
+/// One task does it for all, which is cheaper than to run each client's own. A round is for all who wait, and only other
+/// instances run in the middle of it: else links and busy clients would bring more than leaves.
 async fn write_to_clients(shell: Rc<Shell>) {
-    let mut turn = Vec::new();
+    let (mut round, mut done, place) = (Vec::new(), 0, Rc::default());
     poll_fn(|cx| {
         shell.writer.borrow_mut().clone_from(cx.waker());
-        // Who comes meanwhile wakes this task again.
-        std::mem::swap(&mut turn, &mut *shell.unwritten.borrow_mut());
-        for index in turn.drain(..) {
+        if !shell.take_turn(&place, cx) {
+            return Poll::Pending;
+        }
+        if done == 0 {
+            // Who comes meanwhile wakes this task again.
+            std::mem::swap(&mut round, &mut *shell.unwritten.borrow_mut());
+        }
+        let steps = if shell.thread.contention.exists() { STEPS_PER_TURN } else { usize::MAX };
+        let was_interrupted = done > 0;
+        for index in round.iter().skip(done).take(steps) {
             let connection = shell.client_connections.borrow().get(index.index()).cloned();
             if let Some(connection) = connection.flatten() {
                 connection.write(&shell);
             }
+            done += 1;
+        }
+        if done < round.len() {
+            shell.turns.keep(&place, cx);
+            return Poll::Pending;
+        }
+        round.clear();
+        done = 0;
+        if was_interrupted && !shell.unwritten.borrow().is_empty() {
+            cx.waker().wake_by_ref();
         }
         Poll::Pending
     })

@@ -1,5 +1,6 @@
 //! Which instance a connection is for.
 //!
+//! - A port of an instance chooses that instance.
 //! - A TLS server name `shop.HOST` chooses `shop` if that exists and HOST is the proxy's `announce-host` or `localhost`. Any
 //!   other name may be the installation's own, whatever its first label, and chooses nothing.
 //! - A successful login as `shop.alice` chooses `shop`. Any successful login binds the connection.
@@ -30,6 +31,8 @@ pub(crate) struct Origin {
     pub(crate) local_addr: SocketAddr,
     /// From [`host_label`].
     pub(crate) label: Option<Box<str>>,
+    /// Whose own port it has come to.
+    pub(crate) port_of: Option<InstanceId>,
 }
 
 /// A connection, and the core that has it at present.
@@ -60,6 +63,10 @@ pub(crate) fn host_label(server_name: &str, announce_host: &str) -> Option<Box<s
 
 impl Origin {
     fn instance(&self, worker: &Worker) -> Option<InstanceId> {
+        self.port_of.or_else(|| self.named(worker))
+    }
+
+    fn named(&self, worker: &Worker) -> Option<InstanceId> {
         worker.installation().named(self.label.as_deref()?)
     }
 
@@ -114,6 +121,9 @@ impl Visit {
             return Err(Denial::Deleted);
         }
         let instance = origin.instance(&worker).unwrap_or(InstanceId::DEFAULT);
+        if origin.named(&worker).is_some_and(|named| named != instance) {
+            return Err(Denial::WrongPort);
+        }
         let shell = worker.await_shell(instance, id_patience(&worker)).await;
         let shell = shell.ok_or(Denial::NotReady)?;
         let is_undecided = origin.is_undecided(&worker);

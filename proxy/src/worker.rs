@@ -6,7 +6,9 @@ use crate::client_io::{self, Handshakes};
 use crate::clock;
 use crate::core::{Change, CoreConfig, Drain, OutageReport, Stats, only_reads};
 use crate::installation::Installation;
+use crate::ports::Ports;
 use crate::shell::{Shared, Shell, ToShell};
+use crate::turns::Contention;
 use anyhow::Context as _;
 use bytes::{Bytes, BytesMut};
 use holdfast_platform::beats::Alarm;
@@ -127,6 +129,7 @@ pub(crate) struct Thread {
     pub(crate) mtls: Mtls,
     /// Of all shells that are awake.
     pub(crate) links: Cell<usize>,
+    pub(crate) contention: Contention,
 }
 
 impl Thread {
@@ -149,6 +152,7 @@ pub(crate) struct Worker {
     awake: RefCell<Vec<Rc<Shell>>>,
     lobby: OnceCell<Rc<Shell>>,
     shared: SharedByInstance,
+    ports: RefCell<Ports>,
     /// A topology or an id has come.
     pub(crate) news: Notify,
     pub(crate) handshakes: Handshakes,
@@ -174,12 +178,16 @@ async fn serve(start: WorkerStart) -> anyhow::Result<()> {
         outbox: start.outbox,
         mtls: start.mtls,
         links: Cell::new(0),
+        contention: Contention::default(),
     });
     let (shared, view) = (start.shared.of(InstanceId::DEFAULT), start.installation.default_view());
     let default = Shell::new(thread.clone(), shared, start.id, view);
     log_filter::set(default.core.borrow().log_directives());
     default.wake();
+    let own = start.tls_listener.as_ref().or(start.plain_listener.as_ref());
+    let own = own.context("no address to listen on")?.local_addr()?;
     let worker = Rc::new(Worker {
+        ports: RefCell::new(Ports::new(own.ip(), start.tls.clone())),
         handshakes: Handshakes::new(thread.config.strangers_max),
         thread,
         installation: RefCell::new(start.installation),
@@ -198,15 +206,17 @@ async fn serve(start: WorkerStart) -> anyhow::Result<()> {
         if let Some(listener) = listener {
             let listener =
                 tokio::net::TcpListener::from_std(listener).context("registering a listener")?;
-            let task = client_io::accept(worker.clone(), listener, tls);
+            let task = client_io::accept(worker.clone(), listener, tls, None);
             listeners.push(tokio::task::spawn_local(task));
         }
     }
+    worker.ports.borrow_mut().follow(&worker);
     tokio::task::spawn_local(worker.clone().look_after_shells());
     worker.obey(&mut inbox).await;
     for listener in listeners {
         listener.abort();
     }
+    worker.ports.borrow_mut().close(&worker);
     // The last requests may need a new topology, or the answers of other workers.
     let obeying = worker.clone();
     tokio::task::spawn_local(async move { obeying.obey(&mut inbox).await });
@@ -328,7 +338,13 @@ impl Worker {
                 }
                 ToWorker::Client(stream) => {
                     let nowhere = SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), 0);
-                    tokio::task::spawn_local(client_io::serve(self.clone(), stream, nowhere, None));
+                    tokio::task::spawn_local(client_io::serve(
+                        self.clone(),
+                        stream,
+                        nowhere,
+                        None,
+                        None,
+                    ));
                 }
                 ToWorker::Drain => break,
             }
@@ -339,7 +355,7 @@ impl Worker {
         instance == InstanceId::DEFAULT || self.shells.borrow().contains_key(&instance)
     }
 
-    fn follow(&self, installation: Arc<Installation>) {
+    fn follow(self: &Rc<Self>, installation: Arc<Installation>) {
         self.installation.replace(installation.clone());
         self.ids.borrow_mut().retain(|id, _| installation.instance(*id).is_some());
         let exists = |shell: &Shell| {
@@ -355,6 +371,7 @@ impl Worker {
             }
         }
         log_filter::set(self.default.core.borrow().log_directives());
+        self.ports.borrow_mut().follow(self);
         self.news.notify_waiters();
     }
 
@@ -413,6 +430,8 @@ impl Worker {
         let mut alarm = Alarm::new();
         loop {
             alarm.until_next(Duration::from_secs(1)).await;
+            self.thread.contention.pass_second();
+            self.ports.borrow_mut().follow(&self);
             let usage = Usage::now();
             for shell in self.awake_shells() {
                 shell.exchange_stats(usage);

@@ -19,6 +19,7 @@ const OK: &str = "+OK\r\n";
 const NIL: &str = "$-1\r\n";
 const NOAUTH: &str = "-NOAUTH Authentication required.\r\n";
 const WRONGPASS: &str = "-WRONGPASS invalid username-password pair or user is disabled.\r\n";
+const NOT_THERE: &str = "-ERR The instance of this host name was deleted, or is not filled yet\r\n";
 const FULL: &str = "-ERR max number of clients reached\r\n";
 
 /// One node, and a proxy that is announced as `cache.test`.
@@ -456,7 +457,37 @@ async fn an_instance_has_links_only_while_it_is_used_and_keeps_its_session() {
 async fn the_host_name_of_a_deleted_instance_does_not_lead_to_default() {
     let installation = Installation::start(1, |topology| delete_instance(topology, 1)).await;
     let mut client = installation.client_by_host("shop.cache.test").await;
-    assert_eq!(rest_of(&mut client).await, "-ERR The instance of this host name was deleted\r\n");
+    assert_eq!(rest_of(&mut client).await, NOT_THERE);
+}
+
+#[tokio::test]
+async fn an_instance_admits_clients_only_while_it_is_published() {
+    let filling =
+        |topology: &mut v1::Topology| topology.instances[0].restore = Some(Default::default());
+    let installation = Installation::start(1, filling).await;
+    assert_eq!(rest_of(&mut installation.client_by_host("shop.cache.test").await).await, NOT_THERE);
+    ask(&mut installation.client().await, "AUTH shop.default shop\r\n", WRONGPASS).await;
+    installation.change(|topology| topology.instances[0].restore = None);
+    let mut client = installation.client_of("shop").await;
+    installation.change(|topology| topology.instances[0].deleting_from = 1);
+    assert_eq!(rest_of(&mut client).await, "");
+    installation.change(|topology| topology.instances[0].deleting_from = 0);
+    ask(&mut installation.client_of("shop").await, "INCR a\r\n", ":1\r\n").await;
+}
+
+#[tokio::test]
+async fn a_port_of_an_instance_leads_to_it_alone_and_goes_with_it() {
+    let own = ports::reserve();
+    let installation =
+        Installation::start(2, |topology| topology.instances[0].port = own.port().into()).await;
+    ask(&mut installation.client_of("shop").await, "INCR a\r\n", ":1\r\n").await;
+    let at_port = async |host| connect_securely(own, &installation.authority, host).await.unwrap();
+    ask(&mut at_port("cache.test").await, "INCR a\r\n", NOAUTH).await;
+    ask(&mut at_port("cache.test").await, "AUTH blog.default blog\r\n", WRONGPASS).await;
+    ask(&mut at_port("cache.test").await, "AUTH shop\r\nINCR a\r\n", "+OK\r\n:2\r\n").await;
+    assert!(rest_of(&mut at_port("blog.cache.test").await).await.contains("different instances"));
+    installation.change(|topology| delete_instance(topology, 1));
+    until(|| std::net::TcpStream::connect(own).is_err()).await;
 }
 
 #[tokio::test]

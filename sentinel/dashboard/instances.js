@@ -1,15 +1,17 @@
 // @ts-check
-// The instances of the installation: the list, and creating, resizing and deleting one.
+// The instances of the installation: the list, and creating, cloning, resizing and deleting one.
 import { html } from './preact.js';
 import { INSTANCE, call, mayAll, pageOf, useAnswer } from './data.js';
-import { Badge, Loaded, Meter, Rows, Secret, Section, ask, bytes, number, orForce, rehearse } from './parts.js';
+import { Badge, Loaded, Meter, Rows, Secret, Section, Time, ask, bytes, number, orForce, rehearse } from './parts.js';
 
 /** @typedef {{ me: import('./restore.js').Cluster['me'], missing: boolean, look: () => void }} Cluster */
 /**
  * @typedef {object} Instance
  * @property {string} name
  * @property {string} id
- * @property {'healthy' | 'degraded' | 'down' | 'incomplete'} health
+ * @property {'healthy' | 'degraded' | 'down' | 'filling' | 'deleting'} health
+ * @property {string | null} progress
+ * @property {string | null} not_deleted Why the last attempt has failed.
  * @property {string | null} plan
  * @property {number} shards
  * @property {number} replicas
@@ -17,10 +19,11 @@ import { Badge, Loaded, Meter, Rows, Secret, Section, ask, bytes, number, orForc
  * @property {number | null} used_memory
  * @property {number} maxmemory 0: no limit.
  */
-/** @typedef {{ instances: Instance[], free_bytes: number | null }} List */
+/** @typedef {{ name: string, id: string, deleted_ms: number, kept_until_ms: number, last_backup: string | null, error: string | null }} Deleted */
+/** @typedef {{ instances: Instance[], deleted: Deleted[], free_bytes: number | null }} List */
 /** @typedef {Record<string, string>} Values What was entered in a dialog. */
 
-const KINDS = { healthy: 'good', degraded: 'warn', incomplete: 'warn', down: 'bad' };
+const KINDS = { healthy: 'good', degraded: 'warn', filling: 'warn', deleting: 'warn', down: 'bad' };
 const PLANS = [
   ['hobbyist', 'hobbyist: 1 replica, the latest backup'],
   ['startup', 'startup: 1 replica, backups of 1 day'],
@@ -28,8 +31,6 @@ const PLANS = [
   ['premium', 'premium: 3 replicas, backups of 13 days'],
   ['', 'As many replicas as default has'],
 ];
-// The last backup of a large instance takes long.
-const DELETE_TIMEOUT_MS = 3_600_000;
 
 /**
  * Opens the same page of another instance.
@@ -60,32 +61,56 @@ function describeFree({ instances, free_bytes: free }) {
 }
 
 /**
+ * What a dialog does that creates an instance.
+ * @param {object} order
+ * @param {() => void} changed
+ */
+function creation(order, changed) {
+  // If an answer is lost, pressing the button again gives the same instance.
+  const nonce = Math.floor(Math.random() * Number.MAX_SAFE_INTEGER);
+  const run = async (/** @type {Values} */ { name, plan, memory }) => {
+    /** @type {{ name: string, uris: string[], job?: string }} */
+    const made = await call('POST', 'instances', { ...order, name: name.trim(), plan, memory: memory.trim() || null, nonce });
+    changed();
+    return html`
+      ${made.job
+        ? html`<p>${made.name} is being filled, and admits clients once <a href="#/instances">the list</a> shows it as healthy.</p>`
+        : html`<p><a href=${pageOf(made.name)}>${made.name}</a> is created. Its Access page shows these again.</p>`}
+      ${made.uris.map((uri) => html`<${Secret} key=${uri} label="URI" value=${uri} />`)}`;
+  };
+  return { action: 'Create', once: true, run };
+}
+
+const NAME = { name: 'name', label: 'Name', help: 'Lower-case letters, digits and hyphens' };
+
+/**
  * @param {List} list
  * @param {() => void} changed
  */
-function create(list, changed) {
-  // If an answer is lost, pressing the button again gives the same instance.
-  const nonce = Math.floor(Math.random() * Number.MAX_SAFE_INTEGER);
-  ask({
-    title: 'New instance',
-    text: `A cache with its own URI, memory, users, settings and backups. ${describeFree(list)}`,
-    fields: [
-      { name: 'name', label: 'Name', help: 'Lower-case letters, digits and hyphens' },
-      { name: 'plan', label: 'Plan', value: '', options: PLANS },
-      { name: 'memory', label: 'Size', help: 'The memory that it reserves for data, such as 512mb or 2gb' },
-    ],
-    action: 'Create',
-    once: true,
-    run: async (/** @type {Values} */ { name, plan, memory }) => {
-      /** @type {{ name: string, uris: string[] }} */
-      const made = await call('POST', 'instances', { name: name.trim(), plan, memory, nonce });
-      changed();
-      return html`
-        <p><a href=${pageOf(made.name)}>${made.name}</a> is created. Its Access page shows these again.</p>
-        ${made.uris.map((uri) => html`<${Secret} key=${uri} label="URI" value=${uri} />`)}`;
-    },
-  });
-}
+const create = (list, changed) => ask({
+  title: 'New instance',
+  text: `A cache with its own URI, memory, users, settings and backups. ${describeFree(list)}`,
+  fields: [
+    NAME,
+    { name: 'plan', label: 'Plan', value: '', options: PLANS },
+    { name: 'memory', label: 'Size', help: 'The memory that it reserves for data, such as 512mb or 2gb' },
+  ],
+  ...creation({}, changed),
+});
+
+/**
+ * The question that makes a new instance with the keys of another.
+ * @param {string} title
+ * @param {{ name: string, id: string }} source
+ * @param {object} state Of the API's request: which backup or moment.
+ * @param {() => void} changed
+ */
+export const fillFrom = (title, source, state, changed) => ({
+  title,
+  text: `The new instance gets the keys, shape and settings of ${source.name}, and a password of its own.`,
+  fields: [NAME, { name: 'memory', label: 'Size', required: false, help: `Such as 512mb or 2gb. Empty: that of ${source.name}` }],
+  ...creation({ from: source.id, ...state }, changed),
+});
 
 /**
  * @param {Instance} instance
@@ -105,16 +130,14 @@ const resize = ({ name, maxmemory, used_memory: used }, changed) => ask({
  */
 const remove = ({ name, id }, changed) => ask({
   title: `Delete ${name}`,
-  text: 'Its keys, users and settings are deleted for good. Its backups stay in the store.',
-  fields: [{ name: 'backup', label: 'Last backup', options: [[1, 'Take one first; writes wait meanwhile'], [0, 'Take none']] }],
+  text: 'Its keys, users and settings are deleted for good. Its backups stay for the days of its plan.',
+  fields: [{ name: 'backup', label: 'Last backup', options: [[1, 'Take one once its clients are disconnected'], [0, 'Take none']] }],
   action: 'Delete',
   danger: true,
   run: (/** @type {Values} */ { backup }) => orForce(`Delete ${name}`, async (/** @type {string} */ query) => {
     const path = `instances/${name}${query ? `${query}&` : '?'}${new URLSearchParams({ id, backup })}`;
-    /** @type {{ restore: string | null }} */
-    const { restore } = await call('DELETE', path, undefined, DELETE_TIMEOUT_MS);
+    await call('DELETE', path);
     changed();
-    return restore && html`<p>${name} is deleted.</p><${Secret} label="This brings it back" value=${restore} />`;
   }),
 });
 
@@ -132,12 +155,14 @@ export function Instances({ cluster }) {
   };
   const changes = mayAll(cluster.me, 'cluster-admin');
   const actions = (/** @type {Instance} */ instance) => changes && html`
+    ${!instance.progress && html`<button aria-label="Clone ${instance.name}" onClick=${() => ask(fillFrom(`Clone ${instance.name}`, instance, {}, changed))}>Clone</button>`}
     <button aria-label="Resize ${instance.name}" onClick=${() => resize(instance, changed)}>Resize</button>
     ${instance.name !== 'default' && html`<button aria-label="Delete ${instance.name}" onClick=${() => remove(instance, changed)}>Delete</button>`}`;
   /** @type {[string, (instance: Instance) => unknown, string?][]} */
   const columns = [
     ['Name', ({ name }) => html`<a href=${pageOf(name)}><b>${name}</b></a>`, 'name'],
-    ['Health', ({ health }) => html`<${Badge} kind=${KINDS[health]}>${health}<//>`],
+    ['Health', ({ health, progress, not_deleted: kept }) => html`<${Badge} kind=${KINDS[health]}>${health}<//>
+      <small>${progress ?? (kept && `Not deleted, as its last backup has failed: ${kept}`)}</small>`],
     ['Plan', (instance) => instance.plan ?? countReplicas(instance), 'value'],
     ['Shards', ({ shards }) => shards, 'number'],
     ['Keys', ({ keys }) => number(keys), 'number'],
@@ -150,5 +175,19 @@ export function Instances({ cluster }) {
       <${Loaded} answer=${answer}>${(/** @type {List} */ list) => html`
         <${Rows} rows=${list.instances} id=${(/** @type {Instance} */ instance) => instance.id} empty="You may use no instance." columns=${columns} />
         ${list.free_bytes !== null && list.instances.length > 0 && html`<p class="quiet">${describeFree(list)}</p>`}`}<//>
-    <//>`;
+    <//>
+    ${answer.value?.deleted.length > 0 && html`<${DeletedOnes} rows=${answer.value.deleted} changed=${changes && changed} />`}`;
+}
+
+/** @param {{ rows: Deleted[], changed: false | (() => void) }} props `changed` is false if the operator may change nothing. */
+function DeletedOnes({ rows, changed }) {
+  /** @type {[string, (deleted: Deleted) => unknown, string?][]} */
+  const columns = [
+    ['Name', ({ name }) => html`<b>${name}</b>`, 'name'],
+    ['Deleted', ({ deleted_ms: ms }) => html`<${Time} ms=${ms} />`],
+    ['Backups', ({ error, kept_until_ms: ms }) => (error ? `It could not be filled: ${error}` : html`Until <${Time} ms=${ms} />`)],
+    ['', (deleted) => changed && !deleted.error && html`
+      <button aria-label="Restore ${deleted.name}" onClick=${() => ask(fillFrom(`Restore ${deleted.name}`, deleted, {}, changed))}>Restore</button>`, 'actions'],
+  ];
+  return html`<${Section} title="Deleted"><${Rows} rows=${rows} id=${(/** @type {Deleted} */ deleted) => deleted.id} empty="" columns=${columns} /><//>`;
 }

@@ -1,12 +1,14 @@
 // @ts-check
-// Finds the moment to go back to, and writes the command line that restores it.
+// Finds the moment to go back to, and restores it into a new instance, or writes the command line for another target.
 import { html } from './preact.js';
-import { INSTANCE, call, hasInstances, may } from './data.js';
+import { INSTANCE, call, hasInstances, may, mayAll } from './data.js';
+import { fillFrom } from './instances.js';
 import { Secret, Section, Time, ask, localTime } from './parts.js';
 
 /**
  * @typedef {object} Cluster
  * @property {{ role: string, limited: boolean, instances: { name: string, id: string }[] }} me
+ * @property {() => void} look
  * @property {{ cluster_id: string, time_ms: number, log_until_ms: number | null }} status
  */
 /** @typedef {{ entry: string, time_ms: number, database: number, command: string, user: string | null }} Logged */
@@ -20,25 +22,30 @@ const SEARCH_TIMEOUT_MS = 600_000;
 /**
  * The last question of each way to restore.
  * @param {Cluster} cluster
- * @param {{ title: string, text?: unknown, fields?: object[], state: (values: Values) => string }} what
- *   `state` gives the arguments of `holdfast restore` that say what is restored.
+ * @param {{ title: string, text?: unknown, fields?: object[], state: (values: Values) => [string, object] }} what
+ *   `state` says what is restored: as arguments of `holdfast restore`, and as fields of a request for a new instance.
  */
-function question({ me, status }, { title, text, fields = [], state }) {
-  const id = me.instances.find(({ name }) => name === INSTANCE)?.id;
+function question({ me, status, look }, { title, text, fields = [], state }) {
+  const id = me.instances.find(({ name }) => name === INSTANCE)?.id ?? INSTANCE;
   const targets = [
     INSTANCE === 'default'
       ? [`--replace ${status.cluster_id.slice(0, 8)}`, `${hasInstances(me) ? 'The instance default' : 'This cluster'}, replacing all its data (backed up first)`]
       : [`--instance ${INSTANCE} --replace ${INSTANCE}`, `The instance ${INSTANCE}, replacing all its data (backed up first)`],
     [`--cluster NEW-CLUSTER --from STORE-URL --key-file backup.key --of ${id}`, 'Another, empty cluster'],
+    ...(mayAll(me, 'cluster-admin') ? [['', 'A new instance']] : []),
   ];
   return {
     title,
     text,
     fields: [...fields, { name: 'into', label: 'Into', options: targets }],
-    action: 'Show the command',
-    run: (/** @type {Values} */ values) => html`
-      <p>Nothing is restored yet. Run this where you run <code>holdfast status</code>:</p>
-      <${Secret} label="Command" value="holdfast restore ${state(values)} ${values.into}" />`,
+    action: 'Continue',
+    run: (/** @type {Values} */ values) => {
+      const [words, order] = state(values);
+      if (!values.into) return { next: fillFrom(title, { name: INSTANCE, id }, order, look) };
+      return html`
+        <p>Nothing is restored yet. Run this where you run <code>holdfast status</code>:</p>
+        <${Secret} label="Command" value="holdfast restore ${words} ${values.into}" />`;
+    },
   };
 }
 
@@ -46,7 +53,7 @@ function question({ me, status }, { title, text, fields = [], state }) {
  * @param {Cluster} cluster
  * @param {string} id
  */
-export const restoreBackup = (cluster, id) => ask(question(cluster, { title: `Restore backup ${id}`, state: () => id }));
+export const restoreBackup = (cluster, id) => ask(question(cluster, { title: `Restore backup ${id}`, state: () => [id, { backup: id }] }));
 
 /**
  * The browser's own picker gives year, month and day unambiguously. Nothing is preset: after a mistake the newest moment has it.
@@ -55,10 +62,11 @@ export const restoreBackup = (cluster, id) => ask(question(cluster, { title: `Re
  */
 function restoreTime(cluster, firstMs) {
   const zone = Intl.DateTimeFormat().resolvedOptions().timeZone;
-  const state = (/** @type {Values} */ { at }) => {
+  /** @type {(values: Values) => [string, object]} */
+  const state = ({ at }) => {
     const ms = new Date(at).getTime();
     if (!(ms >= firstMs && ms <= Date.now())) throw new Error(`Choose a time from ${localTime(firstMs + 999)} until now.`);
-    return `--at ${new Date(ms).toISOString()}`;
+    return [`--at ${new Date(ms).toISOString()}`, { at_ms: ms }];
   };
   const fields = [{ name: 'at', label: `Time (${zone})`, type: 'datetime-local', step: 1 }];
   ask(question(cluster, { title: 'Restore to a point in time', fields, state }));
@@ -91,7 +99,7 @@ const undo = (cluster) => ask({
     if (!found.length) throw new Error(`No such command was found. ${reach}`);
     const fields = [{ name: 'entry', label: 'Restore to just before', options: found.toReversed().map((one) => [one.entry, describe(one)]) }];
     const text = `${reach} Writes after the command are not restored.`;
-    return { next: question(cluster, { title: 'Undo a command', text, fields, state: ({ entry }) => `--before ${entry}` }) };
+    return { next: question(cluster, { title: 'Undo a command', text, fields, state: ({ entry }) => [`--before ${entry}`, { before: entry }] }) };
   },
 });
 

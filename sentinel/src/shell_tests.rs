@@ -279,6 +279,20 @@ impl NodeControl for FakeNode {
         unused()
     }
 
+    async fn find_origin(
+        &self,
+        _: Request<v1::FindOriginRequest>,
+    ) -> Result<Response<v1::Origin>, Status> {
+        unused()
+    }
+
+    async fn prune_deleted(
+        &self,
+        _: Request<v1::PruneDeletedRequest>,
+    ) -> Result<Response<v1::PruneDeletedReply>, Status> {
+        unused()
+    }
+
     async fn archive_log(
         &self,
         _: Request<v1::ArchiveLogRequest>,

@@ -358,7 +358,8 @@ pub fn follow(
         // The shard has lost what was archived last, and went on from an earlier entry: from there on all is
         // archived again. The last backup may have those writes too, so a new one is needed, as after a gap.
         Some(_) => (first, true),
-        None => (first, first.0 > StoredState::GENESIS),
+        // A restored instance owes a backup anyway.
+        None => (first, first > (StoredState::ORIGIN, StoredState::GENESIS_TERM)),
     })
 }
 

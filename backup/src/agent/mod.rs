@@ -7,9 +7,12 @@
 //! | `settings` | Stores users and settings |
 //! | `verify` | Drills a backup |
 //! | [`restore`] | Brings back a shard whose only replica is lost |
+//! | `instances` | Fills a new instance's replica, and prunes what a deleted one has left |
 //! | `service` | Lists, deletes, downloads and searches for the dashboard |
 
 pub mod archiver;
+mod bounded;
+mod instances;
 mod progress;
 pub mod restore;
 mod service;
@@ -18,6 +21,7 @@ mod upload;
 mod verify;
 mod watched_reader;
 
+pub use instances::Progress as LoadProgress;
 pub use progress::ArchiveProgress;
 pub use service::StoreService;
 

@@ -2,24 +2,20 @@
 //! If that copy has turned up again and nothing has happened since, it comes back from what was kept of it.
 
 use super::Backups;
-use super::watched_reader::WatchedReader;
+use super::bounded::Bounded;
 use crate::BackupError;
 use crate::archive::ShardLog;
 use crate::manifest::{self, Manifest, founding_of};
-use crate::rebuild::{Objects, ShardArchive, Vault};
+use crate::rebuild::{ShardArchive, Vault};
 use crate::retention::pin_name;
 use crate::seal;
 use anyhow::{bail, ensure};
 use holdfast_engine::replay::{Replay, ReplayError};
 use holdfast_engine::{Engine, EngineConfig, LoadError};
-use holdfast_memory as memory;
 use holdfast_platform::config_file::to_hex;
-use holdfast_platform::memory::Pool;
 use holdfast_proto::ids::{LogIndex, Term};
 use holdfast_proto::parameters::ClusterSettings;
 use holdfast_proto::{placement, v1};
-use std::cell::Cell;
-use std::io::Read;
 
 /// Nobody here can tell a store that is away from a file that is damaged for good.
 const UNREADABLE: &str = "it cannot be restored. If a piece of the log is damaged for good, take it out of the store: the shard \
@@ -30,9 +26,6 @@ const GO_ON: &str = "`holdfast parameters set backup-log-interval=0`. Set it bac
 
 /// What a restore holds besides the data: pieces on their way, and what unpacks them.
 pub const BUFFER_BYTES: u64 = 32 << 20;
-
-/// A restore is given up with less of the node's memory left than a 32nd, or so much.
-const RESERVE_BYTES_MAX: u64 = 64 << 20;
 
 /// The data may have shrunk since the backup, and the node with them.
 #[derive(Debug, thiserror::Error)]
@@ -70,50 +63,6 @@ pub trait Target {
 
     /// Makes a checkpoint at `index` of the result.
     fn write(&self, replay: Replay, index: LogIndex) -> std::io::Result<()>;
-}
-
-/// The store, for as long as this node has memory for what is made of it. Its other shards would end with it.
-struct Bounded<'a> {
-    vault: &'a Vault,
-    pool: Pool,
-    /// Of the data at the last look.
-    seen_bytes: Cell<u64>,
-    was_short: Cell<bool>,
-}
-
-impl<'a> Bounded<'a> {
-    fn new(vault: &'a Vault) -> Self {
-        Self { vault, pool: Pool::find(), seen_bytes: Cell::new(0), was_short: Cell::new(false) }
-    }
-
-    fn reserve_bytes(&self) -> u64 {
-        (self.pool.limit.bytes / 32).min(RESERVE_BYTES_MAX)
-    }
-
-    fn is_short(&self) -> bool {
-        let is_short =
-            || self.pool.unused_at_most().is_some_and(|unused| unused < self.reserve_bytes());
-        if is_short() {
-            memory::trim();
-            self.was_short.set(is_short());
-        }
-        self.was_short.get()
-    }
-
-    /// A short entry may make much.
-    fn look_after_entry(&self, data_bytes: u64) -> Result<(), NoMemory> {
-        if data_bytes.abs_diff(self.seen_bytes.get()) < self.reserve_bytes() / 4 {
-            return Ok(());
-        }
-        self.seen_bytes.set(data_bytes);
-        if self.is_short() { Err(NoMemory) } else { Ok(()) }
-    }
-}
-
-impl Objects for Bounded<'_> {
-    fn open(&self, name: &str) -> anyhow::Result<Box<dyn Read + '_>> {
-        Ok(Box::new(WatchedReader::new(self.vault.open(name)?, || self.is_short())))
-    }
 }
 
 /// A checkpoint that was made of what is in the store.

@@ -363,9 +363,13 @@ impl Store {
     /// bytes that freed.
     pub async fn delete_backup(&self, cluster_id: &str, id: &str) -> Result<u64, BackupError> {
         self.delete(&manifest::manifest_name(cluster_id, id)).await?;
-        let folder = manifest::folder(cluster_id, id);
-        let freed = on!(&self.place, place => place.delete_folder(&folder).await);
-        freed.map_err(|failure| self.error(&folder, failure))
+        self.delete_folder(&manifest::folder(cluster_id, id)).await
+    }
+
+    /// With all that is below it. Returns how many bytes that freed.
+    pub(crate) async fn delete_folder(&self, folder: &str) -> Result<u64, BackupError> {
+        let freed = on!(&self.place, place => place.delete_folder(folder).await);
+        freed.map_err(|failure| self.error(folder, failure))
     }
 }
 

@@ -1,13 +1,15 @@
-//! Instances are created, resharded and deleted beside the one that the clients use, among the faults of other plans.
+//! Instances are created, cloned, resharded and deleted beside the one that the clients use, among the faults of other plans.
 
 use super::plan::{BEGIN, Fault, Plan, ms};
 use super::world::{Event, World};
 use holdfast_proto::ids::InstanceId;
 use holdfast_proto::rng::Rng;
 use holdfast_proto::v1;
+use holdfast_sentinel::health::view::ClusterView;
 use holdfast_sentinel::metadata::Command;
 use holdfast_sentinel::metadata::command::DeleteInstance;
 use holdfast_sentinel::schedule::instances;
+use holdfast_sentinel::schedule::model::Model;
 
 /// Far more than the clients write.
 pub(super) const INSTANCE_BYTES: u64 = 1 << 30;
@@ -68,7 +70,7 @@ impl World {
     /// Asks for the clients' instance until it exists.
     pub(crate) fn create_home(&mut self) {
         if !self.has_home() {
-            self.order_creation("home".to_owned(), 0, self.plan.shards);
+            self.order_creation("home".to_owned(), 0, self.plan.shards, None);
             self.after(ms(50), Event::CreateHome);
         }
     }
@@ -84,7 +86,9 @@ impl World {
             // Few names, so that they are used again.
             None => {
                 let (name, shards) = (format!("shop-{}", rng.below(3)), 1 + rng.below(2) as u32);
-                ("instance: create", self.order_creation(name, choice, shards))
+                let restore = rng.chance(60).then(|| self.back_up_for_clone(&mut rng)).flatten();
+                let what = if restore.is_some() { "instance: clone" } else { "instance: create" };
+                (what, self.order_creation(name, choice, shards, restore))
             }
             Some(instance) if self.plan.ambush_percent.is_some() && rng.chance(50) => {
                 ("instance: reshard", self.order_resharding(instance.id(), choice))
@@ -92,7 +96,10 @@ impl World {
             Some(instance) => {
                 self.propose_to(
                     leader,
-                    Command::DeleteInstance(DeleteInstance { uuid: instance.uuid.clone() }),
+                    Command::DeleteInstance(DeleteInstance {
+                        uuid: instance.uuid.clone(),
+                        after_backup: false,
+                    }),
                 );
                 ("instance: delete", true)
             }
@@ -101,7 +108,13 @@ impl World {
         is_ordered
     }
 
-    fn order_creation(&mut self, name: String, nonce: u64, shards: u32) -> bool {
+    fn order_creation(
+        &mut self,
+        name: String,
+        nonce: u64,
+        shards: u32,
+        restore: Option<v1::Restore>,
+    ) -> bool {
         let Some(leader) = self.leading_sentinel() else { return false };
         let request = v1::CreateInstanceRequest {
             name,
@@ -111,14 +124,14 @@ impl World {
             shards,
             ..Default::default()
         };
-        let Some(mut command) =
-            self.sentinel_view(leader, |view| instances::create(view, &request).ok())
-        else {
-            return false;
+        let create = |view: &ClusterView| {
+            let spec = view.topology.spec_of(InstanceId::DEFAULT).cloned().unwrap_or_default();
+            instances::create(view, &request, restore.map(|restore| Model { spec, restore })).ok()
         };
+        let Some(mut command) = self.sentinel_view(leader, create) else { return false };
         // The clients do not log in.
         command.instance.get_or_insert_default().spec.get_or_insert_default().password.clear();
-        self.propose_to(leader, Command::CreateInstance(command));
+        self.propose_to(leader, Command::CreateInstance(command.into()));
         true
     }
 

@@ -14,6 +14,7 @@
 mod archive;
 pub mod cli;
 mod clients;
+mod clones;
 mod deposed;
 mod faults;
 mod instances;

@@ -75,6 +75,7 @@ impl World {
             checkpoints: machine.checkpoints.clone(),
             room: Arc::clone(&machine.room),
             side: Arc::clone(&machine.side),
+            backups: self.clones.backups.clone(),
             tune,
         });
         process.topology(&topology);

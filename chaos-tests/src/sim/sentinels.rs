@@ -492,6 +492,16 @@ impl World {
         self.with_sentinel(at, |p, _| look(p.observer.view())).unwrap_or_default()
     }
 
+    /// The same with its metadata.
+    pub(crate) fn sentinel_state<T: Default>(
+        &mut self,
+        at: usize,
+        look: impl FnOnce(&Metadata, &ClusterView) -> T,
+    ) -> T {
+        self.with_sentinel(at, |p, _| look(&p.published.metadata, p.observer.view()))
+            .unwrap_or_default()
+    }
+
     /// An operator's change.
     pub(crate) fn propose_to(&mut self, at: usize, command: Command) {
         self.with_sentinel(at, |p, now| p.propose(now, command, Asker::Nobody));

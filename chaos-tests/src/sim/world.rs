@@ -166,6 +166,8 @@ pub(crate) enum Event {
     },
     /// An operator asks for the clients' instance.
     CreateHome,
+    /// The leading sentinel looks at the instances that are being filled.
+    AdvanceInstances,
     /// The logs are archived.
     Archive,
     Heal,
@@ -267,6 +269,7 @@ pub(crate) struct World {
     /// The last state of each machine's replicas whose digest was taken: the process's incarnation, and the index.
     pub(crate) digested: BTreeMap<(usize, ShardId), (u64, LogIndex)>,
     pub(crate) archive: Archive,
+    pub(crate) clones: super::clones::Clones,
     pub(crate) totals: Totals,
     /// How many faults cut each direction.
     pub(crate) cuts: BTreeMap<(Proc, Proc), u32>,
@@ -320,6 +323,7 @@ impl World {
             oracle: Oracle::default(),
             digested: BTreeMap::new(),
             archive: Archive::default(),
+            clones: Default::default(),
             totals: Totals::default(),
             cuts: BTreeMap::new(),
             stuck: Vec::new(),
@@ -363,6 +367,9 @@ impl World {
             self.at(night.start, Event::Night { until: night.end });
         }
         self.create_home();
+        if self.plan.has_instances {
+            self.advance_instances();
+        }
         if self.plan.archived {
             self.at(BOOT, Event::Archive);
         }
@@ -540,6 +547,7 @@ impl World {
             Event::Start { proc } => self.start(proc),
             Event::Night { until } => self.now = until,
             Event::CreateHome => self.create_home(),
+            Event::AdvanceInstances => self.advance_instances(),
             Event::Archive => self.archive_logs(),
             Event::Heal => self.heal(),
             Event::Settled => self.check_settled(),
@@ -605,6 +613,7 @@ impl World {
         if self.plan.archived {
             self.check_archive();
         }
+        self.check_clones();
         let mut found = Violations::default();
         let stale_allowed = self.plan.clocks == super::plan::Clocks::Wild;
         self.clients.excuse(&self.oracle.losses);
@@ -638,7 +647,10 @@ impl World {
         let missing = missing.or_else(outside).or_else(|| self.unequal());
         let missing =
             missing.or_else(|| self.unfinished_transaction()).or_else(|| self.undeleted());
-        missing.or_else(|| self.not_upgraded()).or_else(|| self.piled_up())
+        missing
+            .or_else(|| self.unfilled())
+            .or_else(|| self.not_upgraded())
+            .or_else(|| self.piled_up())
     }
 }
 

@@ -1,11 +1,12 @@
 //! `holdfast backup create`: asks the sentinels for a backup and waits for it.
 
 use super::source::{Source, StoreArgs};
-use super::state::warn_if_torn;
+use super::time::ZoneArgs;
 use crate::cluster::ClusterArgs;
 use crate::output::say;
 use crate::progress;
 use anyhow::{Context, bail, ensure};
+use holdfast_backup::moment::warn_if_torn;
 use holdfast_platform::random;
 use holdfast_proto::v1::{Backup, BackupsReply};
 use indicatif::{HumanBytes, HumanCount};
@@ -45,16 +46,7 @@ pub(super) async fn run(args: &CreateArgs, cluster: &ClusterArgs) -> anyhow::Res
     if let Ok(source) = Source::open(&StoreArgs::default(), cluster)
         && let Ok(manifest) = source.find(Some(&backup.id)).await
     {
-        warn_if_torn(&manifest);
-    }
-    Ok(())
-}
-
-/// An instance has one backup at a time.
-pub(crate) async fn await_turn(cluster: &ClusterArgs) -> anyhow::Result<()> {
-    let access = cluster.access()?;
-    while access.backups().await?.backups.iter().any(|backup| backup.ended_ms == 0) {
-        tokio::time::sleep(PAUSE_MAX).await;
+        warn_if_torn(&manifest, &ZoneArgs::default());
     }
     Ok(())
 }

@@ -1,11 +1,12 @@
 //! `holdfast backup download`: one plain file of all shards.
 
 use super::source::Source;
-use super::state::State;
+use super::state;
 use crate::cluster::ClusterArgs;
 use crate::output::say;
 use anyhow::{Context, ensure};
 use holdfast_backup::export::RdbFile;
+use holdfast_backup::moment::State;
 use indicatif::{HumanBytes, HumanCount};
 use std::fs::File;
 use std::io::Seek;
@@ -19,7 +20,7 @@ pub(super) async fn run(
 ) -> anyhow::Result<()> {
     let path = output.unwrap_or_else(|| format!("{}.rdb", file_name(&state)).into());
     ensure!(!path.exists(), "{} exists already", path.display());
-    state.check_keys(&source).await?;
+    state::check_keys(&state, &source).await?;
     let keys = to_file(&source, &state, &path).await?;
     let name = &state.name;
     let bytes = path.metadata()?.len();
@@ -65,15 +66,15 @@ pub(crate) async fn to_nameless_file(source: &Source, state: &State) -> anyhow::
 
 /// A backup's own name, or that of a moment.
 fn file_name(state: &State) -> String {
-    match state.backup() {
-        Some(backup) if state.is_backup() => backup.id.clone(),
+    match state.backup.as_ref() {
+        Some(backup) if state.log.is_none() => backup.id.clone(),
         _ => format!("state-{}", state.at_ms),
     }
 }
 
 fn write(source: &Source, state: &State, file: File) -> anyhow::Result<u64> {
     let mut file = RdbFile::new(file, state.at_ms);
-    let keys = state.read(source, "writing", |item| file.add(item))?;
+    let keys = state::read(state, source, "writing", |item| file.add(item))?;
     file.finish()?.sync_all()?;
     Ok(keys)
 }

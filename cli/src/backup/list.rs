@@ -96,7 +96,7 @@ pub(super) fn show(manifest: &Manifest, cluster: &ClusterArgs) -> anyhow::Result
         ]);
     }
     say!("{rows}");
-    super::state::warn_if_torn(manifest);
+    holdfast_backup::moment::warn_if_torn(manifest, &super::time::ZoneArgs::default());
     Ok(())
 }
 

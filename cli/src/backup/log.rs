@@ -1,11 +1,11 @@
 //! `holdfast backup log`: which moments can be restored, and what happened between them.
 
-use super::past::Past;
 use super::source::{Source, StoreArgs};
 use super::time::ZoneArgs;
 use crate::cluster::ClusterArgs;
 use crate::output::say;
 use crate::output::table;
+use holdfast_backup::moment::Listener as _;
 use holdfast_backup::search::{Found, Wanted};
 use holdfast_proto::ids::WorkerId;
 use holdfast_proto::v1::Topology;
@@ -41,7 +41,7 @@ pub(crate) struct LogArgs {
 
 pub(super) async fn run(args: &LogArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
     let source = Source::open(&args.store, cluster)?;
-    let past = Past::of(&source).await?;
+    let past = source.past().await?;
     let time = |text: &Option<String>| text.as_ref().map(|text| args.zone.parse(text)).transpose();
     let wanted = Wanted {
         names: args.find.split(',').map(|name| name.trim().to_ascii_lowercase()).collect(),

@@ -5,8 +5,6 @@ pub(crate) mod download;
 mod key;
 mod list;
 mod log;
-mod mistake;
-mod past;
 pub(crate) mod restore;
 mod schedule;
 pub(crate) mod snapshot;
@@ -18,7 +16,7 @@ mod verify;
 
 use crate::cluster::ClusterArgs;
 use source::{Source, StoreArgs};
-use state::{MomentArgs, State};
+use state::MomentArgs;
 use std::path::PathBuf;
 
 #[derive(clap::Subcommand)]
@@ -120,12 +118,12 @@ pub(crate) async fn run(command: &BackupCommand, cluster: &ClusterArgs) -> anyho
         }
         BackupCommand::Download { backup, output, moment, store } => {
             let source = Source::open(store, cluster)?;
-            let state = State::find(&source, backup.as_deref(), moment).await?;
+            let state = state::find(&source, backup.as_deref(), moment).await?;
             download::run(source, state, output.clone(), cluster).await
         }
         BackupCommand::Verify { backup, moment, store } => {
             let source = Source::open(store, cluster)?;
-            let state = State::find(&source, backup.as_deref(), moment).await?;
+            let state = state::find(&source, backup.as_deref(), moment).await?;
             verify::verify(source, state, cluster).await
         }
         BackupCommand::Drill { backup, store } => {

@@ -1,10 +1,10 @@
 //! `holdfast snapshot`.
 
 use super::source::{Source, StoreArgs};
-use super::state::State;
 use super::{create, download};
 use crate::cluster::ClusterArgs;
 use anyhow::ensure;
+use holdfast_backup::moment::State;
 use std::path::PathBuf;
 
 /// Write everything as it is now into one RDB file: `backup create` and `backup download` in one.

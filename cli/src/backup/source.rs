@@ -3,6 +3,7 @@
 use crate::cluster::ClusterArgs;
 use anyhow::{Context, bail, ensure};
 use holdfast_backup::export::Contents;
+use holdfast_backup::moment::Past;
 use holdfast_backup::rebuild::{Objects, Vault};
 use holdfast_backup::{BackupError, KeyRing, Manifest, Store, StoreConfig, retention};
 use holdfast_engine::rdb::FileItem;
@@ -25,11 +26,6 @@ pub(crate) struct StoreArgs {
 }
 
 impl StoreArgs {
-    /// For the backups under `id`, by default in the cluster's store.
-    pub(crate) fn of(id: &str, store: Option<String>, key_file: Option<PathBuf>) -> Self {
-        Self { from: store, key_file, of: Some(id.to_owned()) }
-    }
-
     /// The cluster's settings with what was given in their place.
     pub(super) fn config(&self, cluster: &ClusterArgs) -> anyhow::Result<StoreConfig> {
         let own = cluster.file().map(|file| file.backup);
@@ -127,6 +123,20 @@ impl Source {
             Some(own) => Ok(vec![own.clone()]),
             None => Ok(self.store.clusters().await?),
         }
+    }
+
+    /// The same where only one can be meant.
+    pub(super) async fn only_cluster(&self) -> anyhow::Result<String> {
+        let (clusters, url) = (self.clusters().await?, self.store.url());
+        match &clusters[..] {
+            [only] => Ok(only.clone()),
+            [] => bail!("there is nothing in {url}"),
+            _ => bail!("{url} has several clusters; name one with --of: {}", clusters.join(", ")),
+        }
+    }
+
+    pub(super) async fn past(&self) -> anyhow::Result<Past> {
+        Past::read(&self.store, self.vault().ok(), &self.only_cluster().await?).await
     }
 
     /// All backups, oldest first: cluster, name, and the manifest, unless that is missing or damaged.

@@ -2,11 +2,12 @@
 
 use super::spelling;
 use anyhow::Context;
+use holdfast_backup::moment::Listener;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
 /// Time zone for input and output.
-#[derive(clap::Args, Clone, Debug)]
+#[derive(clap::Args, Clone, Debug, Default)]
 pub(crate) struct ZoneArgs {
     /// The time zone of what is given and shown, like `Europe/Berlin` [default: UTC].
     #[arg(long, value_name = "NAME")]
@@ -14,7 +15,7 @@ pub(crate) struct ZoneArgs {
 }
 
 impl ZoneArgs {
-    fn zone(&self) -> anyhow::Result<TimeZone> {
+    fn known(&self) -> anyhow::Result<TimeZone> {
         let Some(name) = &self.zone else { return Ok(TimeZone::UTC) };
         let unknown = || format!("there is no time zone '{name}'; names are like Europe/Berlin");
         TimeZone::get(name).with_context(unknown)
@@ -22,7 +23,7 @@ impl ZoneArgs {
 
     /// Unix time in ms of a time in any of the [spellings](spelling).
     pub(crate) fn parse(&self, text: &str) -> anyhow::Result<u64> {
-        let moment = spelling::parse(text, &self.zone()?)?;
+        let moment = spelling::parse(text, &self.known()?)?;
         u64::try_from(moment.as_millisecond()).context("that is too long ago")
     }
 
@@ -34,18 +35,24 @@ impl ZoneArgs {
             return Ok(text.to_owned());
         }
         let today =
-            self.zone()?.to_datetime(Timestamp::from_millisecond(now_ms.try_into()?)?).date();
+            self.known()?.to_datetime(Timestamp::from_millisecond(now_ms.try_into()?)?).date();
         let is_to_come = self.parse(&format!("{today} {text}"))? > now_ms;
         Ok(format!("{} {text}", if is_to_come { today.yesterday()? } else { today }))
     }
+}
 
-    /// A moment, to the millisecond.
-    pub(crate) fn show(&self, unix_ms: u64) -> String {
-        let zone = self.zone().unwrap_or(TimeZone::UTC);
-        let time = i64::try_from(unix_ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
-        let show =
-            |time: Timestamp| time.to_zoned_datetime(zone).strftime("%F %T.%3f %Z").to_string();
-        time.map_or_else(|| format!("{unix_ms} ms"), show)
+/// The operator, on standard error.
+impl Listener for ZoneArgs {
+    fn zone(&self) -> TimeZone {
+        self.known().unwrap_or(TimeZone::UTC)
+    }
+
+    fn warn(&self, text: String) {
+        eprintln!("holdfast: {text}");
+    }
+
+    fn waits(&self) {
+        eprintln!("holdfast: waiting until the log of that moment is archived");
     }
 }
 

@@ -1,11 +1,12 @@
 //! `holdfast backup check`, `verify` and `drill`: whether what is stored can be restored.
 
 use super::source::Source;
-use super::state::State;
+use super::state;
 use crate::cluster::ClusterArgs;
 use crate::output::say;
 use anyhow::bail;
 use holdfast_backup::drill::{self, Proof};
+use holdfast_backup::moment::State;
 use indicatif::HumanCount;
 
 pub(super) async fn verify(
@@ -13,9 +14,9 @@ pub(super) async fn verify(
     state: State,
     cluster: &ClusterArgs,
 ) -> anyhow::Result<()> {
-    state.check_keys(&source).await?;
-    let (name, way) = (state.name.clone(), state.way());
-    let reading = move || state.read(&source, "reading", |_| Ok(()));
+    state::check_keys(&state, &source).await?;
+    let (name, way) = (state.name.clone(), state::way(&state));
+    let reading = move || state::read(&state, &source, "reading", |_| Ok(()));
     let keys = tokio::task::spawn_blocking(reading).await??;
     if cluster.json {
         say!("{}", serde_json::json!({ "state": name, "keys": keys, "whole": true }));

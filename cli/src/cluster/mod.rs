@@ -185,7 +185,7 @@ impl ClusterArgs {
     }
 
     /// Proxies that demand client certificates accept the operator's internal one.
-    fn tls(&self) -> anyhow::Result<ClientTls> {
+    pub(crate) fn tls(&self) -> anyhow::Result<ClientTls> {
         let file = self.file()?;
         let internal =
             file.internal_tls.filter(|tls| tls.mode != Mode::Off && tls.cert_file.exists());
@@ -309,7 +309,7 @@ impl ClusterAccess {
             replicas.any(|replica| replica.shard == shard && replica.serving)
         };
         topology.shards.len() == wanted as usize
-            && topology.shards.iter().all(|shard| serves(shard.id))
+            && topology.filled_shards().all(|shard| serves(shard.id))
             && !topology.proxies.is_empty()
     }
 

@@ -4,7 +4,7 @@ use super::ClusterArgs;
 use anyhow::{Context, ensure};
 use holdfast_proto::ids::{InstanceId, ShardId};
 use holdfast_proto::instance::{DEFAULT_NAME, check_name};
-use holdfast_proto::v1::Topology;
+use holdfast_proto::v1::{Instance, Topology};
 use holdfast_sentinel::reports::instances;
 
 /// What a verb makes of `--instance`.
@@ -12,7 +12,7 @@ use holdfast_sentinel::reports::instances;
 pub(crate) enum Scope {
     /// It is about one keyspace.
     Instance,
-    /// It is about shards or their history, which an incomplete instance has too.
+    /// It is about shards or their history, which an instance that is not published has too.
     Shards,
     /// It takes none.
     Installation,
@@ -76,8 +76,10 @@ impl ClusterArgs {
             view.own_name() == name,
             "there is no instance {name}: the sentinels are of a release without instances"
         );
-        let is_incomplete = view.spec.as_ref().is_some_and(instances::is_incomplete);
-        ensure!(scope == Scope::Shards || !is_incomplete, instances::incomplete_text(name));
+        ensure!(
+            scope == Scope::Shards || view.instances.iter().all(Instance::is_published),
+            "the instance {name} is being filled or deleted: `holdfast list` shows how far"
+        );
         Ok(self.about_view(&view))
     }
 

@@ -5,8 +5,8 @@ use crate::client::Uri;
 use anyhow::Context;
 use holdfast_proto::acl::User;
 use holdfast_proto::ids::InstanceId;
-use holdfast_proto::text;
 use holdfast_proto::v1::Topology;
+use holdfast_proto::{instance, text};
 use holdfast_sentinel::reports::{self, UNKNOWN_PASSWORD};
 use std::time::Duration;
 
@@ -39,7 +39,9 @@ pub(crate) fn with_present_password(uri: &str, topology: &Topology) -> anyhow::R
     if spec.instance() != InstanceId::DEFAULT {
         let password = reports::known_password(&spec).unwrap_or(UNKNOWN_PASSWORD);
         let (user, password) = reports::login(topology, "default", password);
-        return Uri::replace_login(uri, Some(&user), password);
+        let uri = Uri::replace_login(uri, Some(&user), password)?;
+        let port = topology.instance(spec.instance()).map_or(0, |instance| instance.port);
+        return Ok(if port > 0 { instance::with_port(&uri, port) } else { uri });
     }
     let given = Uri::parse(uri)?.password.unwrap_or_default();
     let user = match spec.users.get("default") {

@@ -1,26 +1,23 @@
 //! `holdfast delete`.
 
-use crate::backup::create;
+use super::job;
 use crate::client::Connection;
 use crate::cluster::ClusterArgs;
 use crate::cluster::scope::Scope;
 use crate::operator::confirmation::confirmed;
 use crate::output::say;
-use crate::process::stop_signal::StopSignal;
-use anyhow::{Context, anyhow, ensure};
+use anyhow::{Context, ensure};
 use futures_util::future::join_all;
 use holdfast_proto::instance::DEFAULT_NAME;
 use holdfast_proto::internal;
 use holdfast_proto::resp::reply::Value;
 use holdfast_sentinel::reports::instances::{self, Summary};
+use holdfast_sentinel::reports::lifecycle;
 use std::time::Duration;
 
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
-/// Writes are paused for so long at a time, so that they go on soon if this process is killed.
-const PAUSE_MS: &str = "15000";
-const PAUSE_RENEWAL: Duration = Duration::from_secs(5);
 
-/// Delete an instance with its keys, users and settings, after a last backup. Its backups stay.
+/// Delete an instance with its keys, users and settings, after a last backup. Its backups stay for its plan's days.
 #[derive(clap::Args)]
 pub(crate) struct DeleteArgs {
     name: String,
@@ -38,14 +35,11 @@ pub(crate) async fn run(args: &DeleteArgs, installation: &ClusterArgs) -> anyhow
     let cluster = ClusterArgs { instance: Some(name.clone()), ..installation.clone() };
     let cluster = cluster.resolve(Scope::Shards).await?;
     let status = cluster.access()?.status().await?;
-    let Summary { id, keys, .. } = Summary::of(&status).context("the sentinel sent no topology")?;
-    let spec = status.topology.and_then(|topology| topology.spec).unwrap_or_default();
-    let backs_up = status.backups.is_some() && !args.no_backup && !instances::is_incomplete(&spec);
-    ensure!(
-        keys.is_some() || !backs_up,
-        "a shard of {name} has no primary, so there can be no last backup: wait, or delete it with --no-backup"
-    );
-    let clients = count_clients(&cluster).await;
+    let summary = Summary::of(&status).context("the sentinel sent no topology")?;
+    let backs_up = instances::needs_last_backup(&status, &summary, !args.no_backup)
+        .map_err(|why| anyhow::anyhow!("{why}: wait, or delete it with --no-backup"))?;
+    let Summary { id, keys, progress, .. } = summary;
+    let clients = if progress.is_some() { Some(0) } else { count_clients(&cluster).await };
     let count = |count: Option<u64>| {
         count.map_or_else(|| "an unknown number of".to_owned(), |it| it.to_string())
     };
@@ -64,17 +58,13 @@ pub(crate) async fn run(args: &DeleteArgs, installation: &ClusterArgs) -> anyhow
         "{}nothing was done yet. To go on: holdfast delete {name}{option} --yes {name}",
         if cluster.json { has + "; " } else { String::new() }
     );
-    let (sentinels, uuid) = (installation.access()?, hex::decode(&id)?);
-    let delete = async {
-        let deleted = sentinels.client().delete_instance(uuid.into()).await;
-        deleted.with_context(|| format!("`holdfast list` shows whether {name} is deleted"))
-    };
-    let backup = if backs_up {
-        Some(after_last_backup(&cluster, delete).await?)
-    } else {
-        delete.await?;
-        None
-    };
+    let uuid = hex::decode(&id)?;
+    let deleted =
+        installation.access()?.client().delete_instance(uuid.clone().into(), backs_up).await;
+    deleted.with_context(|| format!("`holdfast list` shows whether {name} is deleted"))?;
+    let (said, status) = job::follow(installation, &lifecycle::deletion_id(&uuid)).await?;
+    let deleted = status.deleted.into_iter().find(|it| it.uuid == uuid);
+    let backup = deleted.map(|it| it.last_backup).filter(|backup| !backup.is_empty());
 
     let restore = backup.as_ref().map(|_| format!("holdfast create {name} --from {id}"));
     if cluster.json {
@@ -82,10 +72,11 @@ pub(crate) async fn run(args: &DeleteArgs, installation: &ClusterArgs) -> anyhow
             "name": name, "id": id, "deleted": true, "keys": keys, "clients": clients, "backup": backup, "restore": restore,
         });
         say!("{value}");
-    } else if let Some((backup, restore)) = backup.zip(restore) {
-        say!("{name} is deleted; its last backup is {backup}. To bring it back: {restore}");
     } else {
-        say!("{name} is deleted; any earlier backups have the id {id}");
+        say!(
+            "{said}{}",
+            restore.map_or_default(|restore| format!(". To bring it back: {restore}"))
+        );
     }
     Ok(())
 }
@@ -99,54 +90,15 @@ async fn count_clients(cluster: &ClusterArgs) -> Option<u64> {
         let list = String::from_utf8_lossy(list.as_bytes().unwrap_or_default());
         list.lines().filter(|line| !is_own(line)).count() as u64
     };
-    ask_proxies(cluster, &["CLIENT", "LIST"]).await.into_iter().map(count).reduce(|a, b| a + b)
-}
-
-/// Returns the backup's name. Writes wait until the end: one that was acknowledged after the backup's start would be in none.
-async fn after_last_backup(
-    cluster: &ClusterArgs,
-    delete: impl Future<Output = anyhow::Result<()>>,
-) -> anyhow::Result<String> {
-    const NO_BACKUP: &str =
-        "nothing is deleted, as there is no last backup (--no-backup does without)";
-    create::await_turn(cluster).await.context(NO_BACKUP)?;
-    let mut stop = StopSignal::new()?;
-    let pause = async || {
-        let paused = ask_proxies(cluster, &["CLIENT", "PAUSE", PAUSE_MS, "WRITE"]).await;
-        ensure!(!paused.is_empty(), "not all proxies are reached to pause the writes");
-        Ok(())
-    };
-    let renew = async {
-        loop {
-            tokio::time::sleep(PAUSE_RENEWAL).await;
-            pause().await?;
-        }
-    };
-    let made = async {
-        pause().await?;
-        let backup = tokio::select! {
-            made = create::make(cluster) => made,
-            failed = renew => failed,
-            () = stop.wait() => Err(anyhow!("interrupted")),
-        }?;
-        // The deletion gets a whole pause.
-        pause().await.map(|()| backup.id)
-    };
-    match made.await {
-        Ok(backup) => delete.await.map(|()| backup),
-        Err(error) => {
-            ask_proxies(cluster, &["CLIENT", "UNPAUSE"]).await;
-            Err(error.context(NO_BACKUP))
-        }
-    }
-}
-
-/// The replies of those that carry the command out.
-async fn ask_proxies(cluster: &ClusterArgs, words: &[&str]) -> Vec<Value> {
     let ask = async |mut proxy: Connection| {
-        let reply = tokio::time::timeout(ANSWER_TIMEOUT, proxy.call(words)).await;
+        let reply = tokio::time::timeout(ANSWER_TIMEOUT, proxy.call(&["CLIENT", "LIST"])).await;
         reply.ok()?.ok().filter(|reply| !reply.is_error())
     };
     let proxies = cluster.connect_all().await.unwrap_or_default();
-    join_all(proxies.into_iter().map(ask)).await.into_iter().flatten().collect()
+    join_all(proxies.into_iter().map(ask))
+        .await
+        .into_iter()
+        .flatten()
+        .map(count)
+        .reduce(|a, b| a + b)
 }

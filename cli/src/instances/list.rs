@@ -5,15 +5,18 @@ use crate::operator::inspect::status::instances_table;
 use crate::output::say;
 use anyhow::Context;
 use holdfast_sentinel::reports::instances;
+use holdfast_sentinel::reports::lifecycle::Deleted;
 use holdfast_sentinel::schedule::plans::memory_text;
+use holdfast_sentinel::time::date_and_time;
 
 pub(crate) async fn run(cluster: &ClusterArgs) -> anyhow::Result<()> {
     let status = cluster.installation()?.status().await?;
     let topology = status.topology.as_ref().context("the sentinel sent no topology")?;
     let replicas = topology.spec.as_ref().context("the cluster is not bootstrapped yet")?.replicas;
     let (all, free) = (instances::all(&status), instances::free_bytes(topology));
+    let deleted: Vec<_> = status.deleted.iter().rev().map(Deleted::of).collect();
     if cluster.json {
-        say!("{}", serde_json::json!({ "instances": all, "free_bytes": free }));
+        say!("{}", serde_json::json!({ "instances": all, "deleted": deleted, "free_bytes": free }));
         return Ok(());
     }
     say!("{}\n", instances_table(&all));
@@ -24,10 +27,23 @@ pub(crate) async fn run(cluster: &ClusterArgs) -> anyhow::Result<()> {
             memory_text(bytes)
         ),
     }
-    for instance in &topology.instances {
-        if instance.spec.as_ref().is_some_and(instances::is_incomplete) {
-            say!("{}", instances::incomplete_text(&instance.name));
+    for instance in &all {
+        instance.progress.iter().for_each(|progress| say!("{}: {progress}", instance.name));
+    }
+    let restorable: Vec<_> = deleted.iter().filter(|it| it.error.is_none()).collect();
+    if !restorable.is_empty() {
+        let mut table =
+            crate::output::table(["deleted", "at (UTC)", "backups until", "for `create --from`"]);
+        for it in restorable {
+            let minute = |ms| date_and_time(ms)[..16].to_owned();
+            table.add_row([
+                it.name.clone(),
+                minute(it.deleted_ms),
+                minute(it.kept_until_ms),
+                it.id.clone(),
+            ]);
         }
+        say!("\n{table}");
     }
     Ok(())
 }

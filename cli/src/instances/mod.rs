@@ -2,5 +2,5 @@
 
 pub(crate) mod create;
 pub(crate) mod delete;
+mod job;
 pub(crate) mod list;
-mod origin;

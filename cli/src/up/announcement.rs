@@ -9,7 +9,6 @@ use crate::deployment::persistence;
 use crate::output::say;
 use holdfast_proto::ids::InstanceId;
 use holdfast_proto::v1;
-use holdfast_sentinel::reports::instances;
 use std::time::Duration;
 
 /// Of the earlier clusters in the store, how many are offered for a restore.
@@ -20,7 +19,7 @@ pub(super) fn announce(
     layout: &Layout,
     took: Duration,
     topology: &v1::Topology,
-    events: &[v1::Event],
+    deleted: &[v1::DeletedInstance],
     token: Option<&str>,
 ) {
     // Shards, replicas, persistence and the password may have changed since the bootstrap.
@@ -61,7 +60,7 @@ pub(super) fn announce(
         let folder = word(&args.data_dir.to_string_lossy());
         say!("  instances  {} more: holdfast list --cluster {folder}", topology.instances.len());
     }
-    backups(args, layout, topology, events);
+    backups(args, layout, topology, deleted);
     let dashboard = layout::local(layout.sentinels[0].dashboard);
     match token {
         Some(token) => say!("  dashboard  http://{dashboard}/#{token}"),
@@ -76,7 +75,12 @@ pub(super) fn announce(
     say!("Ctrl-C stops the cluster; its data stays in {}.", args.data_dir.display());
 }
 
-fn backups(args: &UpArgs, layout: &Layout, topology: &v1::Topology, events: &[v1::Event]) {
+fn backups(
+    args: &UpArgs,
+    layout: &Layout,
+    topology: &v1::Topology,
+    deleted: &[v1::DeletedInstance],
+) {
     if args.no_backups {
         return say!("  backups    none (--no-backups)");
     }
@@ -90,7 +94,7 @@ fn backups(args: &UpArgs, layout: &Layout, topology: &v1::Topology, events: &[v1
     // Instances, also deleted ones, have backups in the same store, and are no earlier clusters.
     others.retain(|(_, id)| {
         topology.instances.iter().all(|instance| hex::encode(&instance.uuid) != *id)
-            && events.iter().filter_map(instances::deleted).all(|(_, deleted)| deleted != id)
+            && deleted.iter().all(|instance| hex::encode(&instance.uuid) != *id)
     });
     for (last_change, id) in others.iter().take(OTHERS_SHOWN) {
         say!(

@@ -339,8 +339,8 @@ async fn live(
             ready = true;
             let took = started.elapsed();
             let token = sign_in::token(&args.data_dir, access).await;
-            let events = access.events_after(0).await.unwrap_or_default();
-            announcement::announce(args, layout, took, &topology, &events, token.ok().as_deref());
+            let deleted = access.status().await.unwrap_or_default().deleted;
+            announcement::announce(args, layout, took, &topology, &deleted, token.ok().as_deref());
         }
         if !ready && hint_at.take_if(|at| Instant::now() >= *at).is_some() {
             let folder = args.data_dir.display();

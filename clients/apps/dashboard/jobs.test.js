@@ -182,7 +182,7 @@ test('a FLUSHALL is found, and the proposed command brings back what it removed'
   await press('Search');
   assert.match(await dialog.getByLabel('Restore to just before').innerText(), /^[-\d]+ [:\d]+: FLUSHALL[^\n]*$/);
   await picture('undo');
-  await press('Show the command');
+  await press('Continue');
   const [, ...words] = (await dialog.locator('.secret code').innerText()).split(' ');
   await holdfast(...words);
   assert.equal(await redis('DBSIZE'), ':101');
@@ -192,13 +192,13 @@ test('a FLUSHALL is found, and the proposed command brings back what it removed'
   const time = dialog.getByLabel('Time (Europe/Berlin)');
   assert.equal(await time.getAttribute('type'), 'datetime-local');
   await time.fill('2099-01-08T12:00');
-  await press('Show the command');
+  await press('Continue');
   assert.match(await refusal(), /until now/);
   await picture('time');
   const second = Math.ceil(flushed / 1000) * 1000;
   await until('that second', () => Date.now() > second);
   await time.fill(new Date(second).toLocaleString('sv', { timeZone: 'Europe/Berlin' }).replace(' ', 'T').replace(/:00$/, ''));
-  await press('Show the command');
+  await press('Continue');
   await dialog.getByText(`restore --at ${new Date(second).toISOString()}`).waitFor();
 });
 
@@ -290,16 +290,49 @@ test('an operator who is limited to an instance lands there, and is offered noth
   await picture('limited');
 });
 
-test('an instance is deleted from its own pages, after a warning and a last backup', async () => {
+async function deleteAtOnce(name) {
+  await open(`Delete ${name}`);
+  await dialog.getByLabel('Last backup').selectOption('0');
+  await press('Delete');
+  await press('Force');
+  await instanceRow(name).waitFor({ state: 'detached' });
+}
+
+/** Ends the dialog of an instance that is filled from `store`, and deletes it again. */
+async function checkCopy(name, keys) {
+  await dialog.getByLabel(/^Name/).fill(name);
+  await press('Create');
+  const uri = await dialog.locator('code').first().innerText();
+  await press('Done');
+  await go('instances');
+  await instanceRow(name).getByText('healthy').waitFor();
+  assert.equal(await redis('DBSIZE', uri), `:${keys}`);
+  await deleteAtOnce(name);
+}
+
+test('an instance is cloned, and its backup is restored into a new one', async () => {
+  await go('instances');
+  await open('Clone store');
+  await picture('clone');
+  await checkCopy('store-test', 1);
+  await page.goto(`${DASHBOARD}/?instance=store#/backups`);
+  await page.locator('tbody tr').first().getByRole('button', { name: 'Restore' }).click();
+  await dialog.getByLabel('Into').selectOption({ label: 'A new instance' });
+  await press('Continue');
+  await checkCopy('store-then', 1);
+});
+
+test('an instance is deleted from its own pages, after a warning and a last backup, and brought back', async () => {
   await page.goto(`${DASHBOARD}/?instance=store#/instances`);
   await open('Delete store');
   await press('Delete');
   await dialog.getByText('after a last backup').waitFor();
   await press('Force');
-  await dialog.getByText('holdfast create store --from').waitFor();
   await page.getByText('There is no instance “store”').waitFor();
+  await page.getByLabel('Restore store', { exact: true }).waitFor();
   await picture('deleted');
-  await press('Done');
+  await page.getByLabel('Restore store', { exact: true }).click();
+  await checkCopy('store-back', 1);
   await instanceRow('default').getByRole('link').click();
   await page.getByRole('link', { name: 'Add an instance' }).waitFor();
 });

@@ -200,7 +200,7 @@ test('a backup is made and comes to its end', async () => {
   await page.locator('tbody tr').first().getByText('complete').waitFor();
   await noDialog(page);
   await page.locator('tbody tr').first().getByRole('button', { name: 'Restore' }).click();
-  await page.getByRole('dialog').getByRole('button', { name: 'Show the command' }).click();
+  await page.getByRole('dialog').getByRole('button', { name: 'Continue' }).click();
   await page.getByRole('dialog').getByText(/holdfast restore \S+ --replace/).waitFor();
   await close(page);
 });

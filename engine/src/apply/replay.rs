@@ -2,7 +2,7 @@
 
 pub use super::unfinished::{Decisions, Round};
 
-use crate::checkpoint::CheckpointStep;
+use crate::checkpoint::{CheckpointStep, SLICE_BYTES};
 use crate::effects::{self, Step};
 use crate::level::{self, UnsupportedLevel};
 use crate::{Engine, EngineConfig, MoveError, Outcomes, ReplyBounds};
@@ -18,8 +18,6 @@ use std::io::{self, Read};
 const ALL: u32 = u32::MAX;
 /// Nobody reads it: the sessions of clients are not restored.
 const REFUSED: &str = "ERR not executed";
-/// Serialised at once.
-const SLICE_BYTES: usize = 1024 * 1024;
 
 /// Why an entry cannot be applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -186,23 +184,16 @@ impl Replay {
         &self.engine
     }
 
-    /// The state as a file that [`FileReader`](crate::rdb::FileReader) reads.
+    /// The state as a file that [`FileReader`](crate::rdb::FileReader) reads. Its keys are freed as they are read.
     pub fn into_file(mut self) -> impl Read {
         self.engine.checkpoint_begin();
+        (0..self.engine.cfg.databases).for_each(|db| self.engine.space.flush(db));
         StateFile { engine: self.engine, bytes: Vec::new(), at: 0, done: false }
     }
 
     /// Between two entries: hands that file over in slices, and keeps the state.
-    pub fn write_file(&mut self, mut write: impl FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
-        self.engine.checkpoint_begin();
-        let (mut step, mut written) = (CheckpointStep::More, Ok(()));
-        while step == CheckpointStep::More && written.is_ok() {
-            let mut bytes = Vec::new();
-            step = self.engine.checkpoint_step(SLICE_BYTES, &mut bytes);
-            written = write(&bytes);
-        }
-        self.engine.checkpoint_abort();
-        written
+    pub fn write_file(&mut self, write: impl FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
+        self.engine.write_checkpoint(write)
     }
 
     /// Drops the state, and goes on with the one that `load` then makes of such a file.

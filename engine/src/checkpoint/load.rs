@@ -57,16 +57,48 @@ impl Engine {
     /// A checkpoint's own hash seed and number of databases take the place of those in `cfg`: they
     /// are replicated state. Keys whose time has come are kept (the log decides when they go).
     pub fn load(cfg: EngineConfig, reader: impl Read) -> Result<Self, LoadError> {
-        let mut loader = Loader::new(cfg, reader)?;
-        while loader.step()? {}
+        let mut loader = Loader::new(Engine::new(cfg), reader)?;
+        while loader.step(|_, _| true)? {}
         Ok(loader.engine)
     }
 
     /// Reads a checkpoint only as far as its first key or lane, and keeps no key.
     pub fn load_head(reader: impl Read) -> Result<Self, LoadError> {
-        let mut loader = TrialLoad::new(reader)?.0;
-        while loader.loaded == Totals::default() && loader.step()? {}
-        Ok(loader.engine)
+        let mut trial = TrialLoad::new(reader)?;
+        while trial.0.loaded == Totals::default() && trial.step()? {}
+        Ok(trial.0.engine)
+    }
+
+    /// An empty one that begins at this time, for [`KeyLoad`]s.
+    pub fn starting_at(cfg: EngineConfig, unix_ms: u64) -> Self {
+        let mut engine = Self::new(cfg);
+        engine.time_ms = unix_ms;
+        engine
+    }
+}
+
+/// Adds keys of another shard's checkpoint to an engine, and its libraries if the engine has none. Lanes, waiters, locks and
+/// the clock are that shard's own, and stay behind.
+pub struct KeyLoad<R>(Loader<R>);
+
+impl<R: Read> KeyLoad<R> {
+    /// Reads the magic and the version.
+    pub fn new(engine: Engine, reader: R) -> Result<Self, LoadError> {
+        let takes_libraries = engine.space.scripting.libraries.len() == 0;
+        Ok(Self(Loader { only_data: true, takes_libraries, ..Loader::new(engine, reader)? }))
+    }
+
+    /// Loads the next section, or the next key if `keeps` says so of its database and name; false: the file has ended, and was whole.
+    pub fn step(&mut self, keeps: impl FnOnce(u16, &[u8]) -> bool) -> Result<bool, LoadError> {
+        self.0.step(keeps)
+    }
+
+    pub fn engine(&self) -> &Engine {
+        &self.0.engine
+    }
+
+    pub fn into_engine(self) -> Engine {
+        self.0.engine
     }
 }
 
@@ -76,12 +108,12 @@ pub struct TrialLoad<R>(Loader<R>);
 impl<R: Read> TrialLoad<R> {
     /// Reads the magic and the version.
     pub fn new(reader: R) -> Result<Self, LoadError> {
-        Ok(Self(Loader { keeps_keys: false, ..Loader::new(EngineConfig::default(), reader)? }))
+        Loader::new(Engine::new(EngineConfig::default()), reader).map(Self)
     }
 
     /// Loads the next key or section; false: the file has ended, and was whole.
     pub fn step(&mut self) -> Result<bool, LoadError> {
-        self.0.step()
+        self.0.step(|_, _| false)
     }
 
     /// How many keys were loaded. One that stands twice counts twice.
@@ -108,7 +140,9 @@ struct Loader<R> {
     key: Vec<u8>,
     /// The value of `key` is being read.
     in_value: bool,
-    keeps_keys: bool,
+    /// See [`KeyLoad`].
+    only_data: bool,
+    takes_libraries: bool,
     head: Option<Head>,
     end: Option<Totals>,
     loaded: Totals,
@@ -121,7 +155,7 @@ struct Loader<R> {
 }
 
 impl<R: Read> Loader<R> {
-    fn new(cfg: EngineConfig, reader: R) -> Result<Self, LoadError> {
+    fn new(engine: Engine, reader: R) -> Result<Self, LoadError> {
         let mut input = Decoder::new(Stream::new(reader));
         let magic = input.source.array::<9>()?;
         let version = magic.strip_prefix(b"REDIS").or_else(|| magic.strip_prefix(b"VALKEY"));
@@ -131,9 +165,9 @@ impl<R: Read> Loader<R> {
         if !rdb::is_known(version) {
             return Err(rdb::Error::Version(version.into()).into());
         }
-        hash::enter(cfg.hash_seed);
+        hash::enter(engine.cfg.hash_seed);
         Ok(Self {
-            engine: Engine::new(cfg),
+            engine,
             input,
             version,
             db: 0,
@@ -142,7 +176,8 @@ impl<R: Read> Loader<R> {
             growable: None,
             key: Vec::new(),
             in_value: false,
-            keeps_keys: true,
+            only_data: false,
+            takes_libraries: true,
             head: None,
             end: None,
             loaded: Totals::default(),
@@ -153,7 +188,7 @@ impl<R: Read> Loader<R> {
     }
 
     /// Reads one item; false: it was the last.
-    fn step(&mut self) -> Result<bool, LoadError> {
+    fn step(&mut self, keeps: impl FnOnce(u16, &[u8]) -> bool) -> Result<bool, LoadError> {
         match self.input.byte()? {
             opcode::EOF => return self.finish().map(|()| false),
             opcode::SELECTDB => self.select()?,
@@ -193,6 +228,7 @@ impl<R: Read> Loader<R> {
                 self.table = self.head.is_some();
             }
             opcode::AUX => self.auxiliary()?,
+            opcode::FUNCTION_2 if !self.takes_libraries => _ = self.input.string()?,
             opcode::FUNCTION_2 => {
                 let code = self.input.string()?;
                 let functions = self.functions.next();
@@ -203,7 +239,7 @@ impl<R: Read> Loader<R> {
                 return Err(rdb::Error::NotSupported("functions").into());
             }
             opcode::MODULE_AUX => return Err(rdb::Error::NotSupported("modules").into()),
-            kind => self.key_of(kind::of_version(kind, self.version))?,
+            kind => self.key_of(kind::of_version(kind, self.version), keeps)?,
         }
         Ok(true)
     }
@@ -223,7 +259,11 @@ impl<R: Read> Loader<R> {
         Ok(())
     }
 
-    fn key_of(&mut self, kind: u8) -> Result<(), LoadError> {
+    fn key_of(
+        &mut self,
+        kind: u8,
+        keeps: impl FnOnce(u16, &[u8]) -> bool,
+    ) -> Result<(), LoadError> {
         self.key.clear();
         self.key.extend_from_slice(self.input.string()?);
         let (expire_at, table) = (self.expire_at.take(), std::mem::take(&mut self.table));
@@ -263,7 +303,7 @@ impl<R: Read> Loader<R> {
         entry.set_access(entry.access().at((self.engine.time_ms / 1000) as u32));
         let announced = self.announcement.filter(|(db, _)| *db == self.db);
         let announced = announced.map(|(_, announced)| announced);
-        if self.keeps_keys && !self.engine.space.load_entry(self.db, entry, announced) {
+        if keeps(self.db, &self.key) && !self.engine.space.load_entry(self.db, entry, announced) {
             return Err(LoadError::DuplicateKey);
         }
         self.loaded.keys += 1;
@@ -279,6 +319,16 @@ impl<R: Read> Loader<R> {
                 let head = Section::open(value)?.head()?;
                 self.begin(head)?;
             }
+            sections::LANES if self.only_data => {
+                self.loaded.lanes += Section::open(value)?.lanes()?.1.len() as u64;
+            }
+            sections::WATCH
+            | sections::RETIRED
+            | sections::WAITERS
+            | sections::SCRIPTS
+            | sections::MIGRATION
+            | sections::TRANSACTIONS
+                if self.only_data => {}
             sections::WATCH => Section::open(value)?.watch(self.engine.space.versions_mut())?,
             sections::RETIRED => {
                 for workers in Section::open(value)?.retired()? {
@@ -330,6 +380,12 @@ impl<R: Read> Loader<R> {
         if self.head.is_some() || self.loaded != Totals::default() || head.databases == 0 {
             return Err(LoadError::Section);
         }
+        self.input.is_own = true;
+        if self.only_data {
+            self.engine.space.level = self.engine.space.level.max(level);
+            self.head = Some(head);
+            return Ok(());
+        }
         let cfg = EngineConfig {
             hash_seed: head.hash_seed,
             databases: head.databases,
@@ -340,7 +396,6 @@ impl<R: Read> Loader<R> {
         self.engine = Engine::new(cfg);
         self.engine.time_ms = head.time_ms;
         self.engine.space.clock_ahead_ms = head.clock_ahead_ms;
-        self.input.is_own = true;
         self.input.clock_ahead_ms = head.clock_ahead_ms;
         self.engine.space.level = level;
         self.engine.space.growth.written = head.growth;

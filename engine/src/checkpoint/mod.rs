@@ -29,7 +29,7 @@ mod summary;
 #[cfg(test)]
 mod tests;
 
-pub use load::{LoadError, TrialLoad};
+pub use load::{KeyLoad, LoadError, TrialLoad};
 pub use outlet::CheckpointOutlet;
 pub(crate) use outlet::Spill;
 pub use summary::CheckpointSummary;
@@ -47,6 +47,10 @@ use crate::types::room::Growable;
 use holdfast_proto::slot::Slot;
 use outlet::LOOK_EVERY_BYTES;
 use sections::Totals;
+use std::io;
+
+/// Serialised at once where no command waits.
+pub(crate) const SLICE_BYTES: usize = 1024 * 1024;
 
 /// Keys of a slot are counted in advance, for the loader to size its tables, from this many on.
 const COUNTED_KEYS_MIN: usize = 16;
@@ -163,6 +167,22 @@ impl Engine {
         }
         self.space.checkpoint = Some(checkpoint);
         CheckpointStep::More
+    }
+
+    /// Hands a whole checkpoint over in slices.
+    pub fn write_checkpoint(
+        &mut self,
+        mut write: impl FnMut(&[u8]) -> io::Result<()>,
+    ) -> io::Result<()> {
+        self.checkpoint_begin();
+        let (mut step, mut written, mut bytes) = (CheckpointStep::More, Ok(()), Vec::new());
+        while step == CheckpointStep::More && written.is_ok() {
+            bytes.clear();
+            step = self.checkpoint_step(SLICE_BYTES, &mut bytes);
+            written = write(&bytes);
+        }
+        self.checkpoint_abort();
+        written
     }
 
     /// Ends a checkpoint that is under way; what it has handed out is worth nothing.

@@ -25,7 +25,7 @@ use crate::storage::checkpoint_disk::CheckpointEvent;
 use crate::storage::checkpoint_files;
 use crate::storage::data_dir::DataDir;
 use crate::storage::marker::Position;
-use crate::storage::topology_cache;
+use crate::storage::{owner, topology_cache};
 use anyhow::Context;
 use holdfast_consensus::StoredState;
 use holdfast_consensus::transport::TransportHandle;
@@ -110,12 +110,16 @@ impl Host {
     /// `stored`: the replicas that the log has.
     pub(crate) fn new(
         disk: DataDisk,
-        stored: BTreeMap<ShardId, RaftId>,
+        mut stored: BTreeMap<ShardId, RaftId>,
         transport: TransportHandle,
         sentinels: Option<SentinelClient>,
         events: mpsc::UnboundedSender<HostEvent>,
     ) -> Self {
         let (node, data) = (Arc::clone(&disk.node), Arc::clone(&disk.data));
+        // No log has a replica whose filling was cut off.
+        for shard in owner::orphans(&data, &disk.topology.borrow()) {
+            stored.entry(shard).or_default();
+        }
         let heard = topology_cache::load(&data.hearsay_file(), &node.cluster_id);
         let kept_hearsay = heard.as_ref().map(v1::Topology::rank);
         let (news, hearsay) = watch::channel(heard.unwrap_or_default());
@@ -165,6 +169,7 @@ impl Host {
             tokio::select! {
                 () = stop.stopped(), if !stopping => {
                     stopping = true;
+                    self.node.origin_loads.keep_only(|_| false);
                     self.step(hosting::Input::Stop);
                 }
                 Ok(()) = self.hearsay.changed() => self.follow_topology().await,
@@ -581,6 +586,10 @@ fn keep_record(folder: &Path, position: Position, record: &[u8]) -> String {
 
 /// Asks for another checkpoint, and says so, if somebody has deleted or emptied the recorded one: the next start would lack all that is in it.
 fn miss_checkpoint(handle: &ShardHandle, folder: &Path, log_folder: &Path) -> bool {
+    if !folder.exists() && log_folder.exists() {
+        // If that fails, so does the next checkpoint, which says why.
+        let _ = std::fs::create_dir(folder);
+    }
     let recorded = handle.shared.checkpoints.recorded();
     let is_missed = recorded > StoredState::GENESIS
         && checkpoint_files::is_missing(folder, recorded)

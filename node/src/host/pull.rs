@@ -4,7 +4,7 @@ use crate::shared::NodeShared;
 use crate::storage::checkpoint_files::Writer;
 use anyhow::Context;
 use holdfast_platform::mtls::{Role, grpc};
-use holdfast_proto::ids::{LogIndex, ShardId, Term};
+use holdfast_proto::ids::{LogIndex, Term};
 use holdfast_proto::v1;
 use holdfast_proto::v1::checkpoint_source_client::CheckpointSourceClient;
 use std::path::Path;
@@ -47,8 +47,6 @@ pub(crate) async fn pull(
     let mut source = CheckpointSourceClient::new(channel);
     let chunks = in_time(source.pull(request), &is_deposed).await;
     let mut chunks = chunks.context("the source does not answer")??.into_inner();
-    // Its folder may be removed by now, and must not be made again.
-    anyhow::ensure!(node.shards.get(ShardId(shard)).is_some(), "the replica was closed");
     // One for a replica that was closed meanwhile may still be going on.
     let name = format!("pulled-{}", PULLS.fetch_add(1, Ordering::Relaxed));
     let mut writer = Writer::create(folder, &name)?;

@@ -29,6 +29,12 @@ impl Spread {
         holdfast_platform::log_filter::set(topology.settings().loglevel.directives());
         node.shards.all().iter().for_each(|handle| self.configure(handle));
         node.consensus.send(ToConsensus::Topology(Arc::clone(topology)));
+        node.origin_loads.keep_only(|shard| {
+            topology.shard(shard).is_some_and(|it| topology.restore_of(it.instance()).is_some())
+        });
+        // A last backup must have every write that was acknowledged.
+        let leaving = topology.instances.iter().filter(|it| it.deleting_from > 0);
+        node.links.shut_only(leaving.map(v1::Instance::id));
         // Clients that change settings wait for this.
         node.links.follow(topology.version);
     }

@@ -109,6 +109,9 @@ pub(crate) enum OpenError {
     /// Only another build understands it.
     #[error("{0}")]
     Newer(String),
+    /// It has not got its part of what its instance is filled with. The heartbeats say why.
+    #[error("{0:#}")]
+    NotFilled(anyhow::Error),
     #[error("{0:#}")]
     Other(#[from] anyhow::Error),
 }
@@ -121,6 +124,8 @@ pub(crate) struct Opening {
     /// Of its instance, like `uuid`.
     pub(crate) spec: Arc<v1::ClusterSpec>,
     pub(crate) uuid: Bytes,
+    /// Its instance, while that is being filled.
+    pub(crate) restored: Option<v1::Instance>,
     /// Replicas that are placed on this node, with this one.
     pub(crate) crowd: Crowd,
 }
@@ -300,6 +305,7 @@ impl Hosting {
                 self.set_aside(shard, raft_id, reason.clone(), out);
                 (None, reason)
             }
+            Err(error @ OpenError::NotFilled(_)) => (Some(now + REOPEN_AFTER), error.to_string()),
             Err(OpenError::Amnesia(reason)) => {
                 self.unloadable.remove(&raft_id);
                 self.amnesiacs.insert(raft_id, Amnesiac::new(reason.clone()));
@@ -384,15 +390,16 @@ impl Hosting {
                 Some(Place::Waits { again_at, .. }) => again_at.is_some_and(|at| at <= now),
                 Some(_) => false,
             };
-            if !is_due {
+            let instance = info.instance();
+            if !is_due || topology.restore_of(instance).is_some_and(|it| it.origin.is_none()) {
                 continue;
             }
-            let instance = info.instance();
             let what = Opening {
                 info: info.clone(),
                 replica: *replica,
                 spec: Arc::new(topology.spec_of(instance).cloned().unwrap_or_default()),
                 uuid: Bytes::copy_from_slice(topology.uuid_of(instance).unwrap_or_default()),
+                restored: topology.instance(instance).filter(|it| it.restore.is_some()).cloned(),
                 crowd: self.crowds.of(instance),
             };
             if let Some(place) = self.refuse(now, &what, out) {

@@ -136,6 +136,7 @@ impl Node {
             consensus,
             links: Arc::default(),
             shards: Registry::default(),
+            origin_loads: Default::default(),
             log: log.handle(),
             checkpoints: Box::new(crate::storage::checkpoint_disk::Files),
             suspect: Mutex::default(),

@@ -187,6 +187,30 @@ impl NodeControl for Handlers {
         Ok(Response::new(v1::VerifyBackupReply { damage }))
     }
 
+    async fn find_origin(
+        &self,
+        request: Request<v1::FindOriginRequest>,
+    ) -> Result<Response<v1::Origin>, Status> {
+        let v1::FindOriginRequest { secret, restore, rules } = request.into_inner();
+        self.check(&secret)?;
+        self.backups.find_origin(&restore.unwrap_or_default(), &rules).await.map(Response::new)
+    }
+
+    async fn prune_deleted(
+        &self,
+        request: Request<v1::PruneDeletedRequest>,
+    ) -> Result<Response<v1::PruneDeletedReply>, Status> {
+        let v1::PruneDeletedRequest { secret, uuid } = request.into_inner();
+        self.check(&secret)?;
+        let topology = Arc::clone(&self.topology.borrow());
+        if uuid.len() != 16 || topology.instance_ids().any(|id| topology.uuid_of(id) == Some(&uuid))
+        {
+            return Err(Status::invalid_argument("that is no deleted instance"));
+        }
+        let left = self.backups.prune_deleted(&uuid, holdfast_platform::clock::wall_ms()).await?;
+        Ok(Response::new(v1::PruneDeletedReply { left }))
+    }
+
     async fn archive_log(
         &self,
         request: Request<v1::ArchiveLogRequest>,

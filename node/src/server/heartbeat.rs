@@ -216,6 +216,8 @@ pub(crate) fn reply(node: &NodeShared, impaired: bool, sequence: u64) -> v1::Hea
         follows_others: false,
         misses_topology: false,
         only_changes: false,
+        loads: node.origin_loads.report(),
+        topology_version: node.links.followed_version(),
         persistence: if goes_by_it { mode.into() } else { 0 },
         tls: node.mtls.expiry_s().map(|expiry_s| v1::InternalTls { expiry_s, required }),
     }

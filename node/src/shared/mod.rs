@@ -4,6 +4,7 @@ pub(crate) mod attempt;
 pub(crate) mod cluster_clock;
 pub(crate) mod loops;
 pub(crate) mod messages;
+mod origin_loads;
 pub(crate) mod records;
 pub(crate) mod replica;
 
@@ -50,6 +51,7 @@ pub(crate) struct NodeShared {
     pub(crate) consensus: Loops,
     pub(crate) links: Arc<LinkTables>,
     pub(crate) shards: Registry,
+    pub(crate) origin_loads: origin_loads::OriginLoads,
     pub(crate) log: LogWriterHandle,
     pub(crate) checkpoints: Box<dyn CheckpointDisk>,
     /// Held while an entry is applied that may have ended the last process: one at a time.

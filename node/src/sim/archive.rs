@@ -1,15 +1,70 @@
-//! What a simulated node gives to the store of backups.
+//! What a simulated node gives to the store of backups, and takes from it.
 
 use super::SimNode;
 use crate::host::open::ReplicaDisk as _;
-use holdfast_backup::ShardPart;
+use anyhow::Context;
 use holdfast_backup::agent::archiver::{follow, term_at, write_piece};
 use holdfast_backup::archive::{Heading, Piece};
-use holdfast_engine::CheckpointSummary;
+use holdfast_backup::origin::{self, Share};
+use holdfast_backup::rebuild::Objects;
+use holdfast_backup::{Manifest, ShardPart};
+use holdfast_engine::{CheckpointSummary, Engine};
+use holdfast_platform::sync::lock;
 use holdfast_proto::ids::{LogIndex, ShardId, Term};
+use holdfast_proto::v1;
+use std::collections::BTreeMap;
+use std::io::{Cursor, Read};
+use std::sync::{Arc, Mutex};
 
 /// Small, so that an order makes several pieces.
 const PIECE_BYTES: u64 = 2_000;
+
+/// Backups of one shard each, by their ids, from which instances are filled; clones share them.
+#[derive(Clone, Default)]
+pub struct SimBackups(Arc<Mutex<BTreeMap<String, Stored>>>);
+
+struct Stored {
+    manifest: Manifest,
+    checkpoint: Vec<u8>,
+}
+
+impl Objects for Stored {
+    fn open(&self, _: &str) -> anyhow::Result<Box<dyn Read + '_>> {
+        Ok(Box::new(&self.checkpoint[..]))
+    }
+}
+
+impl SimBackups {
+    /// Takes what [`SimNode::back_up`] gives.
+    pub fn add(&self, id: &str, (part, checkpoint): (ShardPart, Vec<u8>)) {
+        let manifest = Manifest { id: id.to_owned(), shards: vec![part], ..Manifest::default() };
+        lock(&self.0).insert(id.to_owned(), Stored { manifest, checkpoint });
+    }
+
+    /// As a node finds it.
+    pub fn find_origin(&self, id: &str) -> anyhow::Result<v1::Origin> {
+        let all = lock(&self.0);
+        let stored = all.get(id).context("there is no such backup")?;
+        origin::pin(
+            stored,
+            &holdfast_backup::moment::State::of_backup(stored.manifest.clone()),
+            false,
+        )
+    }
+
+    pub(super) fn load(&self, restore: &v1::Restore, share: &Share<'_>) -> anyhow::Result<Engine> {
+        let (all, origin) = (lock(&self.0), restore.origin.as_ref().context("no origin")?);
+        let stored = &all[&origin.backup];
+        let state =
+            origin::state_of(
+                "",
+                origin,
+                Some(stored.manifest.clone()),
+                |_| Ok(Default::default()),
+            )?;
+        share.load(stored, &state, origin)
+    }
+}
 
 impl SimNode {
     /// The pieces between `archived` (index and term) and what the replica has applied; `None` if it cannot tell.
@@ -56,7 +111,7 @@ impl SimNode {
             shard: shard.0,
             index: index.0,
             term: term_at(shard, &stored?, &*reader, index)?.0,
-            time_ms: CheckpointSummary::read(std::io::Cursor::new(&bytes)).ok()?.unix_ms,
+            time_ms: CheckpointSummary::read(Cursor::new(&bytes)).ok()?.unix_ms,
             ..ShardPart::default()
         };
         Some((part, bytes))

@@ -27,6 +27,8 @@ use crate::storage::checkpoint_disk::CheckpointEvent;
 use crate::storage::marker::{self, Marker};
 use anyhow::Context;
 use bytes::BytesMut;
+use holdfast_backup::agent::LoadProgress;
+use holdfast_backup::origin::Share;
 use holdfast_consensus::kind::TIMEOUT_NOW;
 use holdfast_consensus::log::damaged::stored_replicas;
 use holdfast_consensus::log::memory::MemoryStore;
@@ -57,6 +59,7 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 
 pub use crate::hosting::AWAITS_SOURCE;
+pub use archive::SimBackups;
 pub use checkpoints::SimCheckpoints;
 use executors::Executors;
 pub use holdfast_engine::LEVEL;
@@ -72,6 +75,7 @@ struct Disk {
     store: MemoryStore,
     checkpoints: SimCheckpoints,
     side: SharedSideRecord,
+    backups: SimBackups,
 }
 
 impl ReplicaDisk for Disk {
@@ -130,6 +134,19 @@ impl ReplicaDisk for Disk {
         Ok(dated.max_by_key(|(index, summary)| (summary.time_ms, *index)))
     }
 
+    fn fill(
+        &self,
+        what: &Opening,
+        restore: &v1::Restore,
+        share: &Share<'_>,
+        _: &LoadProgress,
+    ) -> anyhow::Result<Engine> {
+        let (mut engine, mut bytes) = (self.backups.load(restore, share)?, Vec::new());
+        engine.write_checkpoint(|slice| std::io::Write::write_all(&mut bytes, slice))?;
+        self.checkpoints.save(what.shard(), StoredState::ORIGIN, bytes);
+        Ok(engine)
+    }
+
     fn destroy(&self, shard: ShardId) -> anyhow::Result<()> {
         self.store.clone().destroy(shard)?;
         self.checkpoints.remove_all(shard);
@@ -177,6 +194,7 @@ pub struct SimStart {
     pub room: Arc<Room>,
     /// What is known to be synced on it.
     pub side: SharedSideRecord,
+    pub backups: SimBackups,
     /// Changes the options of every replica.
     pub tune: fn(&mut ReplicaConfig),
 }
@@ -304,6 +322,7 @@ impl SimNode {
             consensus: Loops::new(start.loops),
             links: Arc::default(),
             shards: Registry::default(),
+            origin_loads: Default::default(),
             log: log_handle,
             checkpoints: Box::new(start.checkpoints.clone()),
             suspect: Mutex::default(),
@@ -327,7 +346,12 @@ impl SimNode {
             outbox,
             log,
             disk_is_free,
-            disk: Disk { store: start.store, checkpoints: start.checkpoints, side: start.side },
+            disk: Disk {
+                store: start.store,
+                checkpoints: start.checkpoints,
+                side: start.side,
+                backups: start.backups,
+            },
             seed: start.seed,
             tune: start.tune,
             shared,

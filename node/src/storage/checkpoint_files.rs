@@ -70,9 +70,8 @@ pub(crate) struct Writer {
 }
 
 impl Writer {
-    /// `kind` tells apart what may be written at the same time.
+    /// `kind` tells apart what may be written at the same time. It makes no `folder`: that may be gone with its replica.
     pub(crate) fn create(folder: &Path, kind: &str) -> io::Result<Self> {
-        fs::create_dir_all(folder)?;
         let temporary = folder.join(format!("{kind}.tmp"));
         let file = DurableFile::create(&temporary)?;
         Ok(Self {

@@ -113,6 +113,7 @@ pub(crate) fn put_aside(all: &Path, stored: &StoredState, folder: &Path) -> io::
 
 /// Makes a checkpoint at `index` of what was replayed.
 pub(crate) fn write_state(replay: Replay, folder: &Path, index: LogIndex) -> io::Result<()> {
+    fs::create_dir_all(folder)?;
     let (mut state, mut writer) = (replay.into_file(), Writer::create(folder, "restored")?);
     let mut slice = vec![0; SLICE_BYTES];
     while let len @ 1.. = state.read(&mut slice)? {

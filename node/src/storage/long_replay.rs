@@ -53,7 +53,8 @@ impl<'a> LongReplay<'a> {
     fn repack(&self, replay: &mut Replay) -> anyhow::Result<()> {
         let shard = self.shard;
         tracing::warn!(%shard, "deleted values have fragmented the memory: the state is defragmented");
-        let written = Writer::create(self.folder, &format!("repacked-{shard}"))
+        let written = std::fs::create_dir_all(self.folder)
+            .and_then(|()| Writer::create(self.folder, &format!("repacked-{shard}")))
             .and_then(|mut writer| replay.write_file(|slice| writer.write(slice)).map(|()| writer));
         // The memory may do all the same, and the disk for the final state.
         let Ok(writer) = written.inspect_err(

@@ -103,6 +103,14 @@ impl Rates {
         self.of_all.is_some() || !self.by_user.is_empty()
     }
 
+    /// Whether a command that waits may run by then.
+    #[inline]
+    pub(super) fn is_due_within(&self, base: &Base, time: std::time::Duration) -> bool {
+        self.waiting
+            .first_key_value()
+            .is_some_and(|((due_us, ..), _)| *due_us < base.now_us + time.as_micros() as u64)
+    }
+
     /// Books a command, and says whether it has to wait.
     pub(super) fn throttle(&mut self, base: &Base, index: ClientIndex) -> bool {
         let Some(client) = base.clients.get(index) else { return false };

@@ -69,6 +69,8 @@ pub(crate) enum Denial {
     NotReady,
     /// The TLS server name is that of a deleted instance.
     Deleted,
+    /// The TLS server name is that of another instance than the port.
+    WrongPort,
 }
 
 /// A client between two cores.
@@ -114,7 +116,8 @@ impl Denial {
             Self::TooManyClients => respond::TOO_MANY_CLIENTS,
             Self::NoSuchDatabase => respond::DB_OUT_OF_RANGE,
             Self::NotReady => "TRYAGAIN The instance is new, and the sentinels do not answer",
-            Self::Deleted => "ERR The instance of this host name was deleted",
+            Self::Deleted => "ERR The instance of this host name was deleted, or is not filled yet",
+            Self::WrongPort => "ERR The host name and the port are those of different instances",
         }
     }
 

@@ -66,7 +66,7 @@ pub(crate) fn render(instances: &Instances) -> String {
     write_backups(&mut page, &backups);
     write_moves(&mut page, topology, &observer.move_totals());
     write_states(&mut page, view);
-    write_view(&mut page, view, &topology.shards);
+    write_view(&mut page, view, &Vec::from_iter(topology.filled_shards()));
     write_copies(&mut page, view, &observer.copies());
     page.finish()
 }
@@ -183,7 +183,7 @@ fn write_copies(page: &mut Page, view: &ClusterView, copies: &[v1::ShardCopies])
     }
 }
 
-fn write_view(page: &mut Page, view: &ClusterView, shards: &[v1::ShardInfo]) {
+fn write_view(page: &mut Page, view: &ClusterView, shards: &[&v1::ShardInfo]) {
     let help = "1 unless a majority of sentinels thinks otherwise.";
     let mut up = page.gauge("holdfast_sentinel_node_up", help);
     for (id, node) in &view.nodes {

@@ -290,7 +290,8 @@ impl Leader {
         self.forget_gone(now, topology, out);
         self.scheduler.closed_mut().forget_reopened(now, view);
         // One at a time: all of one round would choose the same node.
-        if let Some(restore) = topology.shards.iter().find_map(|shard| reseed::restore(view, shard))
+        if let Some(restore) =
+            topology.filled_shards().find_map(|shard| reseed::restore(view, shard))
         {
             self.propose(now, Command::RefoundShard(restore), out);
         }

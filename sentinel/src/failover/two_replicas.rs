@@ -53,9 +53,9 @@ impl Alone {
     }
 
     pub fn next(&mut self, now: Duration, view: &ClusterView) -> Vec<Step> {
-        let shards = &view.topology.shards;
-        let missing: BTreeMap<u32, Missing> = shards
-            .iter()
+        let missing: BTreeMap<u32, Missing> = view
+            .topology
+            .filled_shards()
             .filter_map(|shard| Some((shard.id, missing(now, view, shard)?)))
             .collect();
         self.since.retain(|shard, _| missing.contains_key(&shard.0));

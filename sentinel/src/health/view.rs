@@ -59,6 +59,10 @@ pub struct NodeView {
     pub level: u32,
     /// By ascending shard.
     pub replicas: Vec<v1::ReplicaStatus>,
+    /// Of the replicas that are being filled, and so are not among those.
+    pub loads: Vec<v1::ShardLoad>,
+    /// That its links go by.
+    pub topology_version: u64,
     /// In the view of one instance: how many replicas of others it has.
     pub foreign_replicas: usize,
     /// It takes orders from sentinels at other addresses.
@@ -164,6 +168,8 @@ impl NodeView {
             persistence: v1::PersistenceMode::Unspecified,
             level: 0,
             replicas: Vec::new(),
+            loads: Vec::new(),
+            topology_version: 0,
             follows_others: false,
             misses_topology: false,
             linked: false,
@@ -275,6 +281,7 @@ impl ClusterView {
         let of_node = |node: &NodeView| NodeView {
             replicas: shards().flat_map(|shard| node.replicas_of(shard)).cloned().collect(),
             backlogs: BTreeMap::new(),
+            loads: Vec::new(),
             reported: node.reported.clone(),
             outdated: BTreeMap::new(),
             unsettled: BTreeMap::new(),
@@ -333,6 +340,8 @@ impl ClusterView {
             persistence: reply.persistence(),
             level: reply.level,
             replicas: reply.replicas,
+            loads: reply.loads,
+            topology_version: reply.topology_version,
             follows_others: reply.follows_others,
             misses_topology: reply.misses_topology,
             linked: reply.links.is_some_and(|links| links > 0),

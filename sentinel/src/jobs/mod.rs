@@ -2,5 +2,6 @@
 
 pub mod archive;
 pub mod backup;
+pub mod lifecycle;
 pub mod reseed;
 pub mod reshard;

@@ -79,6 +79,11 @@ impl Backups {
         self.wanted(if is_misdated { self.scheduled_until_ms + 1 } else { due_ms }, now_ms)
     }
 
+    /// One that another job needs now, and that is pruned like a scheduled one.
+    pub fn for_job(&self, nonce: u64, now_ms: u64) -> BeginBackup {
+        BeginBackup { nonce, due_ms: now_ms.max(self.scheduled_until_ms + 1) }
+    }
+
     pub fn next_number(&self) -> u64 {
         self.last_number + 1
     }

@@ -1,12 +1,14 @@
 //! Entries of the sentinels' log, which `sentinel/proto/log.proto` describes.
 
+pub use super::stored::advance_instance::Step as InstanceStep;
 pub use super::stored::log_record::Command;
 pub use super::stored::{
-    AddReserve, AmendFailover, ChangeUsers, CreateInstance, CreateShards, DeleteInstance,
-    DropReserve, Found, GiveUpPlace, GoOnAlone, LeaderIs, LogRecord, OfInstance, PlacedShard,
-    PrimaryIs, PromoteReplica, RecordEvent, RecordFailover, RecoverShard, RefoundShard,
-    RegisterNode, RegisterProxy, ReleaseReplica, RemoveNode, ReplaceReplica, RetireProxy,
-    ReturnPlace, SetClock, SetDuty, SetHealth, SetLevel, SetPlan, SetSettings, TakePlace,
+    AddReserve, AdvanceInstance, AmendFailover, ChangeUsers, CreateInstance, CreateShards,
+    DeleteInstance, DropReserve, Found, GiveUpPlace, GoOnAlone, LeaderIs, LogRecord, OfInstance,
+    PlacedShard, PrimaryIs, PromoteReplica, RecordEvent, RecordFailover, RecoverShard,
+    RefoundShard, RegisterNode, RegisterProxy, ReleaseReplica, RemoveNode, ReplaceReplica,
+    RetireProxy, ReturnPlace, SetClock, SetDuty, SetHealth, SetLevel, SetPlan, SetSettings,
+    TakePlace,
 };
 use holdfast_proto::ids::InstanceId;
 use holdfast_proto::v1;

@@ -3,22 +3,15 @@
 //! A command about one keyspace is written as if there were no other. It is applied to its instance's part of the
 //! metadata, while those of the others are put aside.
 
-use super::command::{Command, CreateInstance, DeleteInstance};
-use super::limits::check_spec;
-use super::outcome::{Applied, Outcome, Rejection};
-use super::resharding::last_shard_id;
-use super::shards::{check_placed, even_slots, founders};
-use super::stored::{InstanceState, Metadata};
+use super::command::Command;
+use super::outcome::{Applied, Rejection};
+use super::stored::{Backups, InstanceState, Metadata};
 use holdfast_proto::acl::User;
 use holdfast_proto::ids::{InstanceId, ShardId};
-use holdfast_proto::instance::{INSTANCES_MAX, check_name};
 use holdfast_proto::v1;
 use holdfast_proto::v1::access_change::Step;
 use std::collections::HashMap;
 use std::mem::{swap, take};
-
-/// Clients of an instance that was deleted before so many others have long stopped trying.
-const DELETED_NAMES_MAX: usize = 256;
 
 impl Metadata {
     /// The metadata as if this were the only instance. The operators are those of the installation.
@@ -38,8 +31,18 @@ impl Metadata {
             backups,
             access,
             instances: Default::default(),
+            deleted: Vec::new(),
             ..*self
         })
+    }
+
+    /// `None` if there is no such instance.
+    pub fn backups_of(&self, id: InstanceId) -> Option<&Backups> {
+        if id == InstanceId::DEFAULT {
+            Some(&self.backups)
+        } else {
+            Some(&self.instances.get(&id.0)?.backups)
+        }
     }
 
     /// The instances of which a backup is under way.
@@ -91,6 +94,7 @@ impl Metadata {
             | Command::AmendFailover(_)
             | Command::CreateInstance(_)
             | Command::DeleteInstance(_)
+            | Command::AdvanceInstance(_)
             | Command::OfInstance(_) => return None,
             Command::SetSettings(_)
             | Command::SetPlan(_)
@@ -160,83 +164,6 @@ impl Metadata {
         }
         topology.instances = instances;
     }
-
-    pub(super) fn create_instance(&mut self, command: &CreateInstance) -> Applied {
-        let (mut last_raft_id, created_ms) = (self.last_raft_id, self.time_ms);
-        let topology = self.topology_mut()?;
-        let v1::Instance { uuid, name, spec, .. } = command.instance.clone().unwrap_or_default();
-        check_new(topology, &name, &uuid)?;
-        let id = topology.last_instance_id + 1;
-        let v1::ClusterSpec { persistence, hash_seed, .. } = *topology.spec.get_or_insert_default();
-        let shards = command.shards.len() as u32;
-        let spec = v1::ClusterSpec {
-            instance: id,
-            shards,
-            persistence,
-            hash_seed,
-            ..spec.unwrap_or_default()
-        };
-        check_spec(&spec)?;
-        command
-            .shards
-            .iter()
-            .try_for_each(|placed| check_placed(topology, &spec, &placed.nodes))?;
-        let first_shard = last_shard_id(topology) + 1;
-        topology.shards.extend((0..).zip(&command.shards).map(|(at, placed)| v1::ShardInfo {
-            id: first_shard + at,
-            instance: id,
-            replicas: founders(placed, &mut last_raft_id),
-            common_seed: true,
-            slots: vec![even_slots(at, shards)],
-            epoch: 1,
-            ..Default::default()
-        }));
-        (topology.last_instance_id, topology.last_shard_id) = (id, last_shard_id(topology));
-        let text =
-            format!("instance {name} created: {shards} shard(s), {} replica(s)", spec.replicas);
-        topology.deleted_names.retain(|deleted| *deleted != name);
-        topology.instances.push(v1::Instance {
-            id,
-            uuid,
-            name,
-            spec: Some(spec),
-            created_ms,
-            ..Default::default()
-        });
-        self.last_raft_id = last_raft_id;
-        self.instances.entry(id).or_default().backups.schedule_from(created_ms);
-        self.event("instance-created", 0, 0, text);
-        Ok(Outcome::InstanceCreated { id })
-    }
-
-    pub(super) fn delete_instance(&mut self, command: &DeleteInstance) -> Applied {
-        let topology = self.topology_mut()?;
-        let Some(at) = topology.instances.iter().position(|it| it.uuid == command.uuid) else {
-            return Ok(Outcome::Unchanged);
-        };
-        let v1::Instance { id, name, uuid, .. } = topology.instances.remove(at);
-        // No shard is left that could act on its move.
-        if topology.resharding.take_if(|resharding| resharding.instance == id).is_some() {
-            topology.slot_move = None;
-        }
-        for shard in topology.shards.extract_if(.., |shard| shard.instance == id) {
-            topology.deleted_slots_epoch = topology.deleted_slots_epoch.max(shard.slots_epoch);
-            topology.deleted_epochs += shard.epoch;
-        }
-        if topology.deleted_names.len() >= DELETED_NAMES_MAX {
-            topology.deleted_names.remove(0);
-        }
-        topology.deleted_names.push(name.clone());
-        self.instances.remove(&id);
-        let uuid = holdfast_platform::config_file::to_hex(&uuid);
-        self.event(
-            "instance-deleted",
-            0,
-            0,
-            format!("instance {name} deleted; its backups have the id {uuid}"),
-        );
-        Ok(Outcome::Done)
-    }
 }
 
 /// Whether the instance exists, and the command is one that it can have alone.
@@ -247,6 +174,17 @@ fn check_scope(
 ) -> Result<(), Rejection> {
     let spec = topology.spec_of(id).ok_or(Rejection::UnknownInstance)?;
     match command {
+        Command::SetSettings(_)
+        | Command::SetPlan(_)
+        | Command::Backup(_)
+        | Command::Reshard(_)
+        | Command::RefoundShard(_)
+            if topology.restore_of(id).is_some() =>
+        {
+            Err(Rejection::Invalid(
+                "the instance is still being filled: `holdfast list` shows how far".to_owned(),
+            ))
+        }
         Command::SetPlan(plan)
             if id != InstanceId::DEFAULT && ![0, spec.persistence].contains(&plan.persistence) =>
         {
@@ -264,34 +202,6 @@ pub(crate) const PERSISTENCE_IS_SHARED: &str =
 fn is_about_operators(command: &Command) -> bool {
     let Command::ChangeAccess(change) = command else { return false };
     matches!(change.step, Some(Step::CreateOperator(_) | Step::DeleteOperator(_)))
-}
-
-/// Whether an instance can be added under this name and uuid.
-pub(crate) fn check_new(topology: &v1::Topology, name: &str, uuid: &[u8]) -> Result<(), Rejection> {
-    check_name(name).map_err(Rejection::Invalid)?;
-    let invalid = |text: String| Err(Rejection::Invalid(text));
-    let prefix = format!("{name}.");
-    let users = topology.spec.iter().flat_map(|spec| spec.users.keys());
-    if name == holdfast_proto::instance::DEFAULT_NAME {
-        invalid(
-            "`default` is the instance that every installation has: choose another name".to_owned(),
-        )
-    } else if topology.instance_named(name).is_some() {
-        Err(Rejection::InstanceExists(name.to_owned()))
-    } else if let Some(user) = users.filter(|user| user.starts_with(&prefix)).min() {
-        invalid(format!(
-            "the user '{user}' of `default` could not log in any more, because '{prefix}' would choose the new instance: \
-             choose another name"
-        ))
-    } else if uuid.len() != 16
-        || topology.instance_ids().any(|id| topology.uuid_of(id) == Some(uuid))
-    {
-        invalid("an instance needs a uuid of its own, of 16 bytes".to_owned())
-    } else if topology.instances.len() >= INSTANCES_MAX {
-        Err(Rejection::TooMany("instances", INSTANCES_MAX))
-    } else {
-        Ok(())
-    }
 }
 
 /// Gives a topology that was heard from a node the users and passwords of `own`, which nodes are not told. Nobody can log in

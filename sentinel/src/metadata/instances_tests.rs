@@ -2,10 +2,13 @@
 
 use super::*;
 use crate::health::view::testing::three_nodes;
-use crate::metadata::LogRecord;
 use crate::metadata::backups::{BackupChange, BackupStep, BeginBackup};
-use crate::metadata::command::{GiveUpPlace, PlacedShard, PrimaryIs, SetPlan, SetSettings};
+use crate::metadata::command::{
+    CreateInstance, DeleteInstance, GiveUpPlace, PlacedShard, PrimaryIs, SetPlan, SetSettings,
+};
+use crate::metadata::resharding::last_shard_id;
 use crate::metadata::resharding::{BeginResharding, ReshardStep};
+use crate::metadata::{LogRecord, Outcome};
 use std::assert_matches;
 
 const SHOP: InstanceId = InstanceId(1);
@@ -23,14 +26,17 @@ fn create(name: &str, uuid: u8) -> Command {
         spec: Some(spec),
         ..Default::default()
     };
-    Command::CreateInstance(CreateInstance {
-        instance: Some(instance),
-        shards: vec![PlacedShard { nodes: vec![1, 2] }; 2],
-    })
+    Command::CreateInstance(
+        CreateInstance {
+            instance: Some(instance),
+            shards: vec![PlacedShard { nodes: vec![1, 2] }; 2],
+        }
+        .into(),
+    )
 }
 
 fn delete(uuid: u8) -> Command {
-    Command::DeleteInstance(DeleteInstance { uuid: vec![uuid; 16].into() })
+    Command::DeleteInstance(DeleteInstance { uuid: vec![uuid; 16].into(), after_backup: false })
 }
 
 fn set(name: &str, value: &str) -> Command {

@@ -11,6 +11,7 @@ pub mod backups;
 pub mod command;
 mod groups;
 pub(crate) mod instances;
+pub(crate) mod lifecycle;
 mod limits;
 mod nodes;
 mod outcome;

@@ -192,6 +192,7 @@ impl Metadata {
         let applied = match command {
             Command::CreateInstance(c) => self.create_instance(c),
             Command::DeleteInstance(c) => self.delete_instance(c),
+            Command::AdvanceInstance(c) => self.advance_instance(c),
             Command::OfInstance(_) => return Ok(Outcome::Unchanged),
             Command::Found(c) => return self.found(c),
             Command::LeaderIs(c) => self.leader_is(c),

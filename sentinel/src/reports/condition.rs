@@ -1,5 +1,6 @@
 //! What is wrong with a cluster, in words: what `status` says first.
 
+use super::lifecycle;
 use super::{certificates, instances, names};
 use holdfast_proto::ids::InstanceId;
 use holdfast_proto::v1::{
@@ -78,14 +79,17 @@ pub fn examine(status: &StatusReply, topology: &Topology, uris: &[String]) -> Re
         };
         report.add(Condition::Down, text.to_owned());
     }
-    for shard in &topology.shards {
+    for shard in topology.filled_shards() {
         report.add_about(topology, shard.instance(), |report| {
             examine_shard(status, topology, shard, report)
         });
     }
     for instance in &topology.instances {
-        if topology.spec_of(instance.id()).is_some_and(instances::is_incomplete) {
-            report.add(Condition::Degraded, instances::incomplete_text(&instance.name));
+        if let Some(progress) = lifecycle::progress(status, instance) {
+            report.add(
+                Condition::Healthy,
+                format!("instance {} admits no client: {progress}", instance.name),
+            );
         }
         if let Some(backups) = status.instance_backups.get(&instance.id) {
             report.add_about(topology, instance.id(), |report| examine_backups(backups, report));
@@ -466,9 +470,10 @@ mod tests {
             instances::all(&status).iter().map(|it| (it.health, it.keys)).collect();
         assert_eq!(health, [("healthy", Some(0)), ("down", None)]);
 
-        topology.shards.pop();
-        topology.instances[0].spec = spec(1, instances::INCOMPLETE_PASSWORD_PREFIX);
-        assert_eq!(examine(&status, &topology, &[]).findings, [instances::incomplete_text("shop")]);
+        topology.instances[0].restore = Some(Default::default());
+        let report = examine(&status, &topology, &[]);
+        assert_eq!(report.condition, Condition::Healthy);
+        assert!(report.findings[0].starts_with("instance shop admits no client"), "{report:?}");
     }
 
     #[test]

@@ -4,8 +4,6 @@ use holdfast_proto::acl::User;
 use holdfast_proto::instance;
 use holdfast_proto::v1::{ClusterSpec, Topology};
 
-use super::instances::is_incomplete;
-
 /// Stands for a password of which only the hash is known.
 pub const UNKNOWN_PASSWORD: &str = "PASSWORD";
 
@@ -38,17 +36,14 @@ pub fn uris(topology: &Topology, user: &str, password: Option<&str>) -> Vec<Stri
     uris
 }
 
-/// The password of the user `default`, unless a client has set it: then only its hash is known. That of an incomplete instance is
-/// not told.
+/// The password of the user `default`, unless a client has set it: then only its hash is known.
 pub fn known_password(spec: &ClusterSpec) -> Option<&str> {
     let accepts = |password: &str| match spec.users.get("default") {
         Some(rules) => User::parse(rules)
             .is_ok_and(|user| user.accepts(&holdfast_proto::text::bytes(password))),
         None => spec.password == password,
     };
-    [spec.password.as_str(), ""]
-        .into_iter()
-        .find(|password| !is_incomplete(spec) && accepts(password))
+    [spec.password.as_str(), ""].into_iter().find(|password| accepts(password))
 }
 
 /// Everything but letters, digits and `-._~` as `%XX`.

@@ -3,17 +3,15 @@
 use holdfast_platform::config_file::to_hex;
 use holdfast_proto::ids::InstanceId;
 use holdfast_proto::instance::DEFAULT_NAME;
-use holdfast_proto::v1::{ClusterSpec, Event, NodeDuty, ShardInfo, StatusReply, Topology};
+use holdfast_proto::v1::{NodeDuty, ShardInfo, StatusReply, Topology};
 use serde::Serialize;
 
 use super::condition::examine;
-use super::replica_status;
+use super::{lifecycle, replica_status};
 use crate::schedule::memory;
 use crate::schedule::plans::Named;
 
-/// An instance that is created from a backup has a random password with this prefix until all its keys are loaded. Nobody is
-/// told that password, so one record both locks the instance and marks it, and one record ends both.
-pub const INCOMPLETE_PASSWORD_PREFIX: &str = "holdfast-incomplete-";
+const FILLING: &str = "filling";
 
 /// What a list says of one instance.
 #[derive(Debug, Serialize)]
@@ -21,8 +19,13 @@ pub struct Summary {
     pub name: String,
     /// What its backups are stored under.
     pub id: String,
-    /// Its condition, or `incomplete`.
+    /// Its condition, `filling` or `deleting`.
     pub health: &'static str,
+    /// For people, how either goes.
+    pub progress: Option<String>,
+    /// Why the last attempt to delete it has failed.
+    pub not_deleted: Option<String>,
+    pub port: Option<u32>,
     pub plan: Option<&'static str>,
     pub shards: usize,
     pub replicas: u32,
@@ -44,13 +47,18 @@ impl Summary {
             nodes.filter_map(|node| replica_status(view, node, shard.id)).find(|it| it.serving)
         };
         let primaries = || topology.shards.iter().map(primary);
+        let own = topology.instance(topology.own_instance());
         Some(Self {
             name: topology.own_name().to_owned(),
             id: to_hex(topology.uuid_of(topology.own_instance())?),
-            health: match is_incomplete(spec) {
-                true => "incomplete",
-                false => examine(view, topology, &[]).condition.word(),
+            health: match own {
+                Some(own) if own.restore.is_some() => FILLING,
+                Some(own) if own.deleting_from > 0 => "deleting",
+                _ => examine(view, topology, &[]).condition.word(),
             },
+            progress: own.and_then(|own| lifecycle::progress(view, own)),
+            not_deleted: own.map(|own| own.not_deleted.clone()).filter(|why| !why.is_empty()),
+            port: own.map(|own| own.port).filter(|port| *port > 0),
             plan: Named::of(spec).map(|plan| plan.name),
             shards: topology.shards.len(),
             replicas: spec.replicas,
@@ -79,17 +87,20 @@ pub fn free_bytes(installation: &Topology) -> u64 {
     free.into_iter().nth_back(replicas as usize - 1).map_or(0, |bytes| bytes >> 20 << 20)
 }
 
-/// Whether its keys are still being loaded, or that was cut off.
-pub fn is_incomplete(spec: &ClusterSpec) -> bool {
-    spec.instance() != InstanceId::DEFAULT && spec.password.starts_with(INCOMPLETE_PASSWORD_PREFIX)
-}
-
-/// What to tell of such an instance.
-pub fn incomplete_text(name: &str) -> String {
-    format!(
-        "instance {name} is incomplete and admits no client: unless its `holdfast create` is still running, run \
-         `holdfast delete {name}` and create it again"
-    )
+/// Whether the instance of this view makes a last backup before it is deleted, if that is `wanted`. The error is for people.
+pub fn needs_last_backup(
+    view: &StatusReply,
+    summary: &Summary,
+    wanted: bool,
+) -> Result<bool, String> {
+    let is_needed = wanted && view.backups.is_some() && summary.health != FILLING;
+    if is_needed && summary.keys.is_none() {
+        return Err(format!(
+            "a shard of {} has no primary, so there can be no last backup",
+            summary.name
+        ));
+    }
+    Ok(is_needed)
 }
 
 /// How a command about the instance of this name begins.
@@ -98,12 +109,6 @@ pub fn command(name: &str) -> String {
         DEFAULT_NAME => "holdfast".to_owned(),
         name => format!("holdfast --instance {name}"),
     }
-}
-
-/// The name and the backups' id of the instance whose deletion an event records.
-pub fn deleted(event: &Event) -> Option<(&str, &str)> {
-    let mut words = event.text.split(' ').filter(|_| event.kind == "instance-deleted");
-    Some((words.nth(1)?, words.next_back()?))
 }
 
 /// A sentence about an instance, with its name unless the topology is that instance's own.

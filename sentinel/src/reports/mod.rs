@@ -6,6 +6,7 @@ pub mod condition;
 pub mod instances;
 pub mod jobs;
 pub mod keys;
+pub mod lifecycle;
 pub mod names;
 pub mod resharding;
 pub mod traffic;

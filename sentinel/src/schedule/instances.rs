@@ -4,15 +4,18 @@
 //! ([`memory`]). So one that is full takes nothing from the others.
 
 use super::memory;
+use super::model::Model;
 use super::placement::{Site, place_beside};
 use super::plans::{Named, memory_text};
 use crate::health::verdict::Verdict;
 use crate::health::view::ClusterView;
 use crate::metadata::command::{CreateInstance, PlacedShard};
 use crate::metadata::replicas::COPIES;
+use holdfast_proto::command::Edition;
 use holdfast_proto::ids::{InstanceId, NodeId};
 use holdfast_proto::parameters::ClusterSettings;
 use holdfast_proto::v1::{self, CreateInstanceRequest, NodeDuty};
+use std::collections::HashMap;
 
 const MIB: u64 = 1 << 20;
 /// An empty shard takes about one.
@@ -25,8 +28,10 @@ const INHERITED: [&str; 3] = ["force-tls", "allow-list", "backup-schedule"];
 pub fn create(
     view: &ClusterView,
     request: &CreateInstanceRequest,
+    model: Option<Model>,
 ) -> Result<CreateInstance, String> {
     let topology = &*view.topology;
+    let like = model.as_ref().map(|model| &model.spec);
     let first = topology.spec.as_ref().filter(|_| !topology.shards.is_empty());
     let first = first.ok_or("the cluster has no shards yet: it waits for its nodes")?;
     if !topology.has_transactions() {
@@ -41,12 +46,17 @@ pub fn create(
             ));
         }
         (Some(plan), _) => plan.copies,
-        (None, 0) => first.replicas,
+        (None, 0) => like.unwrap_or(first).replicas,
         (None, count) => count,
     };
-    let space = Space::new(view, request.shards.max(1), replicas)?;
+    let shards = if request.shards > 0 { request.shards } else { like.map_or(1, |it| it.shards) };
+    let space = Space::new(view, shards, replicas)?;
     let least = SHARD_BYTES_MIN * u64::from(space.shards);
-    let bytes = match (request.memory_bytes, plan) {
+    let asked = match request.memory_bytes {
+        0 => like.map_or(0, |spec| ClusterSettings::of(spec).maxmemory),
+        bytes => bytes,
+    };
+    let bytes = match (asked, plan) {
         (0, Some(plan)) if plan.memory_max < u64::MAX => {
             plan.memory_max.min(space.most(topology)).max(least)
         }
@@ -63,32 +73,63 @@ pub fn create(
     if request.password.is_empty() {
         return Err("an instance needs a password".to_owned());
     }
-    let inherited =
-        INHERITED.into_iter().filter_map(|name| Some((name, first.settings.get(name)?.clone())));
+    check_port(topology, request.port)?;
     let mut spec = v1::ClusterSpec {
         replicas,
         databases: first.databases,
         password: request.password.clone(),
-        settings: inherited.map(|(name, value)| (name.to_owned(), value)).collect(),
+        settings: model.as_ref().map_or_else(|| first_settings(first), Model::settings),
         ..Default::default()
     };
     let mut settings = plan.map_or_default(|plan| plan.backups(&ClusterSettings::of(&spec)));
     settings.push(("maxmemory", bytes.to_string()));
-    settings.push((
-        "compatibility",
-        holdfast_proto::command::Edition::OF_NEW_CLUSTERS.name().to_owned(),
-    ));
+    if plan.is_some() {
+        spec.settings.remove("max-databases");
+    }
     settings.extend(
         plan.filter(|plan| (1..spec.databases).contains(&plan.databases))
             .map(|plan| ("max-databases", plan.databases.to_string())),
     );
     spec.settings.extend(settings.into_iter().map(|(name, value)| (name.to_owned(), value)));
     let (uuid, name) = (request.uuid.clone(), request.name.clone());
-    let instance = Some(v1::Instance { uuid, name, spec: Some(spec), ..Default::default() });
+    let (port, restore) = (request.port, model.map(|model| model.restore));
+    let instance =
+        Some(v1::Instance { uuid, name, spec: Some(spec), port, restore, ..Default::default() });
     let shards = shards
         .into_iter()
         .map(|nodes| PlacedShard { nodes: nodes.iter().map(|node| node.0).collect() });
     Ok(CreateInstance { instance, shards: shards.collect() })
+}
+
+/// Of an instance that begins empty, beside `default` with this specification.
+fn first_settings(default: &v1::ClusterSpec) -> HashMap<String, String> {
+    let inherited =
+        INHERITED.into_iter().filter_map(|name| Some((name, default.settings.get(name)?.as_str())));
+    let all = inherited.chain([("compatibility", Edition::OF_NEW_CLUSTERS.name())]);
+    all.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
+}
+
+/// 0 is none.
+fn check_port(topology: &v1::Topology, port: u32) -> Result<(), String> {
+    if port == 0 {
+        return Ok(());
+    }
+    if !(1024..=u16::MAX.into()).contains(&port) {
+        return Err(format!("an instance's port is from 1024 to 65535, not {port}"));
+    }
+    let mut addrs =
+        topology.proxies.iter().flat_map(|proxy| [&proxy.client_addr, &proxy.admin_addr]);
+    let other = topology
+        .instances
+        .iter()
+        .find(|it| it.port == port)
+        .map(|it| format!("the instance {}", it.name));
+    match other.or_else(|| {
+        addrs.any(|addr| addr.ends_with(&format!(":{port}"))).then(|| "a proxy".to_owned())
+    }) {
+        Some(owner) => Err(format!("{owner} has the port {port}: choose another")),
+        None => Ok(()),
+    }
 }
 
 /// Whether an instance may have this `maxmemory` beside the others. An only one may have any, and any may shrink.
@@ -254,7 +295,7 @@ mod tests {
             shards,
             ..Default::default()
         };
-        let command = Some(Command::CreateInstance(create(view, &request)?));
+        let command = Some(Command::CreateInstance(create(view, &request, None)?.into()));
         let mut state = Metadata::default();
         state.set_topology_for_test(v1::Topology::clone(&view.topology));
         state.apply(&LogRecord { command, ..Default::default() }).unwrap();

@@ -21,6 +21,7 @@ pub mod instances;
 mod learners;
 pub mod membership;
 pub(crate) mod memory;
+pub mod model;
 pub mod operator;
 pub mod overcommit;
 pub mod persistence;

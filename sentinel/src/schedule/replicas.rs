@@ -121,7 +121,7 @@ impl Replicas {
                 progress: self.progress.get(&shard.id()).cloned().unwrap_or_default(),
             }
         };
-        view.topology.shards.iter().map(of_shard).collect()
+        view.topology.filled_shards().map(of_shard).collect()
     }
 
     fn report_outage(&mut self, view: &ClusterView, out: &mut Vec<Effect>) {

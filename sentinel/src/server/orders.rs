@@ -214,6 +214,32 @@ impl Orders {
         .await
     }
 
+    pub(crate) async fn find_origin(
+        &self,
+        to: &Addressee,
+        restore: v1::Restore,
+        rules: String,
+    ) -> Result<v1::Origin, Status> {
+        let request =
+            v1::FindOriginRequest { secret: self.secret.clone(), restore: Some(restore), rules };
+        self.ask(to.callee(), VERIFY, request, |channel, request| async move {
+            node(channel).find_origin(request).await
+        })
+        .await
+    }
+
+    pub(crate) async fn prune_deleted(
+        &self,
+        to: &Addressee,
+        uuid: Bytes,
+    ) -> Result<v1::PruneDeletedReply, Status> {
+        let request = v1::PruneDeletedRequest { secret: self.secret.clone(), uuid };
+        self.ask(to.callee(), VERIFY, request, |channel, request| async move {
+            node(channel).prune_deleted(request).await
+        })
+        .await
+    }
+
     pub(crate) async fn share_opinion(
         &self,
         addr: &str,

@@ -40,6 +40,7 @@ impl Reminder {
             Command::GoOnAlone(_)
             | Command::CreateInstance(_)
             | Command::DeleteInstance(_)
+            | Command::AdvanceInstance(_)
             | Command::AddReserve(_)
             | Command::DropReserve(_)
             | Command::TakePlace(_)

@@ -5,7 +5,7 @@
 use super::access;
 use super::report::Report;
 use crate::backup::source::Source;
-use crate::backup::state::State;
+use crate::backup::state;
 use crate::cluster::present_spec;
 use crate::cluster::{ClusterArgs, ClusterFile};
 use crate::deployment::certificates::SERVER_CERT;
@@ -13,6 +13,7 @@ use crate::deployment::client_ca;
 use crate::operator::colocation;
 use crate::operator::shard::Voice;
 use anyhow::{Context, ensure};
+use holdfast_backup::moment::State;
 use holdfast_proto::v1::Configuration;
 use holdfast_proto::{parameters, placement};
 use holdfast_sentinel::time::date_and_time;
@@ -64,7 +65,7 @@ impl Recovery {
             report.not_restored.push(format!("{ALL}: {why}"));
             return Ok(Self { stored: None, report });
         }
-        let stored = report.note(ALL, state.configuration(source, newest).await);
+        let stored = report.note(ALL, state::configuration(state, source, newest).await);
         if stored == Some(None) {
             let why =
                 "the backup holds none, as those of earlier releases do not: set them up again";
@@ -74,7 +75,7 @@ impl Recovery {
         let mut stored = stored.flatten();
         report.at_ms = stored.as_ref().map(|stored| stored.time_ms);
         if let Some(stored) = stored.as_ref().filter(|_| !newest)
-            && let Ok(Some(last)) = state.configuration(source, true).await
+            && let Ok(Some(last)) = state::configuration(state, source, true).await
             && let last_ms = last.time_ms
             && *stored != (Configuration { time_ms: stored.time_ms, ..last })
         {
@@ -87,7 +88,7 @@ impl Recovery {
         // A limit names instances by numbers, which in another installation are those of others.
         if let Some(stored) = &mut stored
             && stored.operators.iter().any(|operator| !operator.instances.is_empty())
-            && !state.is_of(&cluster.access()?.topology().await?)
+            && !state::is_of(state, &cluster.access()?.topology().await?)
         {
             let limited =
                 stored.operators.extract_if(.., |operator| !operator.instances.is_empty());
@@ -140,7 +141,7 @@ async fn is_new(cluster: &ClusterArgs, state: &State) -> anyhow::Result<bool> {
     let access = cluster.access()?;
     let topology = access.topology().await?;
     // Credentials and the members of groups are users too.
-    Ok(!state.is_of(&topology) && topology.spec.is_some_and(|spec| spec.users.is_empty()))
+    Ok(!state::is_of(state, &topology) && topology.spec.is_some_and(|spec| spec.users.is_empty()))
 }
 
 async fn restore_settings(

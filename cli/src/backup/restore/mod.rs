@@ -7,8 +7,8 @@ mod report;
 use super::create;
 use super::download;
 use super::source::{Source, StoreArgs};
-use super::state::{MomentArgs, State};
-use crate::cluster::{ClusterArgs, present_spec};
+use super::state::{self, MomentArgs};
+use crate::cluster::ClusterArgs;
 use crate::import;
 use crate::load::claim;
 use crate::load::evictions::Evicted;
@@ -18,6 +18,7 @@ use crate::output::say;
 use anyhow::{Context, anyhow, bail, ensure};
 use configuration::{Recovery, Scope};
 use holdfast_backup::manifest::Manifest;
+use holdfast_backup::moment::State;
 use holdfast_engine::rdb::{FileItem, FileKey, FileReader};
 use holdfast_proto::parameters::ClusterSettings;
 use holdfast_proto::{glob, v1};
@@ -71,7 +72,7 @@ pub(crate) async fn run(args: &RestoreArgs, cluster: &ClusterArgs) -> anyhow::Re
     confirm(args, cluster)?;
     let topology = cluster.access()?.topology().await?;
     let (source, state) = find(args, cluster, &topology).await?;
-    state.check_keys(&source).await?;
+    state::check_keys(&state, &source).await?;
     let mut recovery =
         Recovery::prepare(args.scope(), args.is_newest(), &source, &state, cluster).await?;
     if args.config_only {
@@ -102,14 +103,19 @@ pub(crate) async fn run(args: &RestoreArgs, cluster: &ClusterArgs) -> anyhow::Re
         );
     }
     if !cluster.json {
-        say!("restoring {}: from {}; roughly {}", state.name, state.way(), state.duration());
+        say!(
+            "restoring {}: from {}; roughly {}",
+            state.name,
+            state::way(&state),
+            state::duration(&state)
+        );
     }
     let begun = Instant::now();
     let agreed_ms = cluster.access()?.client().time_ms(0).await;
     // Shards serve while the sentinels have no leader.
     let now_ms =
         agreed_ms.ok().filter(|ms| *ms > 0).unwrap_or_else(holdfast_platform::clock::wall_ms);
-    let mark = match state.backup() {
+    let mark = match state.backup.as_ref() {
         Some(backup) => source.mark_read(backup, now_ms).await,
         None => None,
     };
@@ -132,15 +138,17 @@ pub(crate) async fn run(args: &RestoreArgs, cluster: &ClusterArgs) -> anyhow::Re
     let is_still_needed = mark.is_some()
         && restored.is_err()
         && (args.only.is_some() || fill::may_be_unfinished(&filling.target).await);
-    match state.backup().filter(|_| is_still_needed) {
+    match state.backup.as_ref().filter(|_| is_still_needed) {
         Some(Manifest { id, .. }) => eprintln!(
             "holdfast: backup {id} is not pruned for 14 days; `{} backup pin {id}` keeps it for longer",
             cluster.command()
         ),
         None => source.unmark(mark).await,
     }
-    if let Some(backup) =
-        state.backup().filter(|_| restored.is_err() && args.is_newest() && !state.is_backup())
+    if let Some(backup) = state
+        .backup
+        .as_ref()
+        .filter(|_| restored.is_err() && args.is_newest() && state.log.is_some())
     {
         eprintln!(
             "holdfast: if the archived log is at fault, `{} restore {}` does without it",
@@ -152,7 +160,7 @@ pub(crate) async fn run(args: &RestoreArgs, cluster: &ClusterArgs) -> anyhow::Re
     // Last: limits among the settings could stop the load, and applications are not to get in before their keys.
     let report = recovery.restore(cluster).await;
     if cluster.json {
-        let id = state.backup().map(|backup| &backup.id);
+        let id = state.backup.as_ref().map(|backup| &backup.id);
         let value = serde_json::json!({
             "id": id, "at_ms": state.at_ms, "keys": keys, "seconds": seconds,
             "configuration": report,
@@ -177,36 +185,8 @@ pub(crate) async fn run(args: &RestoreArgs, cluster: &ClusterArgs) -> anyhow::Re
     report.check()
 }
 
-/// Loads the keys and functions of a state into an instance that was just created. Returns how many keys there were.
-pub(crate) async fn into_new(
-    cluster: &ClusterArgs,
-    source: &Source,
-    state: &State,
-) -> anyhow::Result<u64> {
-    check_databases(state, &present_spec(cluster).await?)?;
-    let target = Arc::new(Target::unrestricted(cluster)?);
-    let mark = match state.backup() {
-        Some(backup) => source.mark_read(backup, holdfast_platform::clock::wall_ms()).await,
-        None => None,
-    };
-    let filling = Filling {
-        only: None,
-        existing: Existing::Go,
-        replaces: false,
-        cluster,
-        target,
-        later_ms: 0,
-        scripting: true,
-    };
-    let loaded = filling.run(source, state).await;
-    source.unmark(mark).await;
-    let Loaded { keys, refusals } = loaded?;
-    ensure!(refusals.is_empty(), "functions were refused: {}", refusals.join("; "));
-    Ok(keys)
-}
-
 fn check_databases(state: &State, spec: &v1::ClusterSpec) -> anyhow::Result<()> {
-    if let Some(backup) = state.backup() {
+    if let Some(backup) = state.backup.as_ref() {
         ensure!(
             backup.databases <= spec.databases,
             "the backup has {} databases, this cluster only {}",
@@ -235,8 +215,8 @@ async fn find(
             .await?;
     }
     let state = match args.is_newest() {
-        true => State::newest(&source, &args.moment, topology).await?,
-        false => State::find(&source, backup, &args.moment).await?,
+        true => state::newest(&source, &args.moment, topology).await?,
+        false => state::find(&source, backup, &args.moment).await?,
     };
     Ok((source, state))
 }
@@ -322,11 +302,16 @@ impl Filling<'_> {
         if self.replaces {
             return self.replace(source, state).await;
         }
-        if let Some(backup) = state.backup().filter(|_| state.is_backup()) {
+        if let Some(backup) = state.backup.as_ref().filter(|_| state.log.is_none()) {
             fill::check_room(&self.target, backup.bytes()).await?;
         }
-        fill::run(self.cluster, &self.target, &state.identity(), self.load(source, state, None))
-            .await
+        fill::run(
+            self.cluster,
+            &self.target,
+            &state::identity(state),
+            self.load(source, state, None),
+        )
+        .await
     }
 
     /// Nothing is removed before all that comes in its place is here, and a backup of it is made.
@@ -350,7 +335,8 @@ impl Filling<'_> {
             Ok(former.id)
         };
         let (mark, former) =
-            fill::Mark::replace(self.cluster, &self.target, &state.identity(), back_up).await?;
+            fill::Mark::replace(self.cluster, &self.target, &state::identity(state), back_up)
+                .await?;
         if self.scripting {
             self.target.write(&["FUNCTION", "FLUSH"]).await?;
         }
@@ -402,7 +388,7 @@ impl Filling<'_> {
             };
             match file {
                 None => {
-                    state.read(&source, "restoring", take)?;
+                    state::read(&state, &source, "restoring", take)?;
                 }
                 Some(file) => {
                     let mut reader = FileReader::open(file)?;

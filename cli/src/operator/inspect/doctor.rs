@@ -103,7 +103,7 @@ async fn examine_instance(
     let topology = view.topology.clone().unwrap_or_default();
     let (cluster, spec) =
         (cluster.about_view(&topology), topology.spec.clone().unwrap_or_default());
-    if reports::instances::is_incomplete(&spec) {
+    if topology.instances.iter().any(|instance| !instance.is_published()) {
         return Ok(Vec::new());
     }
     let mut found = examine_memory(view, &spec);

@@ -1,5 +1,6 @@
 //! Opening a replica from what is on disk: the checkpoint that the log records, and the log.
 
+mod filling;
 mod keeping;
 mod restoring;
 pub(crate) mod salvage;
@@ -17,8 +18,9 @@ use crate::storage::loads::{self, Advice, Loads};
 use crate::storage::marker::Life;
 use crate::storage::owner;
 use anyhow::Context;
-use holdfast_backup::agent::Backups;
 use holdfast_backup::agent::restore::{self, Restored};
+use holdfast_backup::agent::{Backups, LoadProgress};
+use holdfast_backup::origin::Share;
 use holdfast_consensus::log::damaged;
 use holdfast_consensus::log::side_record::Decision;
 use holdfast_consensus::log::{is_surely_only_voter, newest_data};
@@ -121,6 +123,17 @@ pub(crate) trait ReplicaDisk: Send + Sync {
 
     /// Makes a checkpoint of what the store of backups has of a shard.
     fn restore(&self, _what: &Opening) -> anyhow::Result<Restored> {
+        anyhow::bail!("there is no store of backups")
+    }
+
+    /// Loads a shard's part of what its instance is filled with, and makes that the checkpoint at [`StoredState::ORIGIN`].
+    fn fill(
+        &self,
+        _: &Opening,
+        _: &v1::Restore,
+        _: &Share<'_>,
+        _: &LoadProgress,
+    ) -> anyhow::Result<Engine> {
         anyhow::bail!("there is no store of backups")
     }
 
@@ -304,6 +317,16 @@ impl ReplicaDisk for DataDisk {
         self.restore_from_store(what)
     }
 
+    fn fill(
+        &self,
+        what: &Opening,
+        restore: &v1::Restore,
+        share: &Share<'_>,
+        progress: &LoadProgress,
+    ) -> anyhow::Result<Engine> {
+        self.fill_from_store(what, restore, share, progress)
+    }
+
     fn destroy(&self, shard: ShardId) -> anyhow::Result<()> {
         self.keep_only_copy(shard).with_context(|| {
             format!(
@@ -399,10 +422,16 @@ pub(crate) fn open(
     restoring::restore_if_due(node, disk, what)
         .with_context(|| format!("{shard}: restore it from its backups"))?;
     let put_back = raft_id <= node.put_back_up_to;
+    let filled = match put_back {
+        true => None,
+        false => {
+            filling::fill_if_due(node, disk, what, &engine_config).map_err(OpenError::NotFilled)?
+        }
+    };
     if !put_back {
         salvage::bring_back_if_due(disk, what)?;
     }
-    let found = find(disk, &what.info, &what.replica, put_back, engine_config.clone())?;
+    let found = find(disk, &what.info, &what.replica, put_back, engine_config.clone(), filled)?;
     let mut config = ReplicaConfig { cut_in: found.cut_in, put_back, ..replica_config(what, seed) };
     let [queue_bytes, fair_queue_bytes] = [what.crowd.busy(), what.crowd.all()]
         .map(|count| queue_bytes(node.memory_bytes, count as u64));
@@ -473,12 +502,14 @@ fn former_terms(info: &v1::ShardInfo, origin: v1::ReplicaOrigin) -> Term {
     Term(origin.term.max(recoveries * TERMS_PER_RECOVERY))
 }
 
+/// `filled`: the state of its checkpoint, if that has just been written.
 fn find(
     disk: &dyn ReplicaDisk,
     info: &v1::ShardInfo,
     replica: &v1::ReplicaInfo,
     put_back: bool,
     config: EngineConfig,
+    filled: Option<Engine>,
 ) -> Result<Found, OpenError> {
     let (shard, raft_id) = (info.id(), RaftId(replica.raft_id));
     let (mut stored, mut reader) = disk.load_log(shard)?;
@@ -530,7 +561,9 @@ fn find(
     let last_entry_ms = aside(disk, move || last_entry_ms(&**log, shard, state));
     // A state without a checkpoint is the empty one, whose index is the founding members'.
     let recorded = stored.as_ref().map_or(LogIndex(0), |stored| stored.checkpoint.index);
-    let engine = if recorded <= StoredState::GENESIS {
+    let engine = if let Some(engine) = filled {
+        engine
+    } else if recorded <= StoredState::GENESIS {
         Engine::new(config)
     } else {
         disk.load_checkpoint(shard, raft_id, recorded, config).map_err(|error| {
@@ -656,7 +689,8 @@ mod tests {
                 ..Default::default()
             });
             let replica = v1::ReplicaInfo { raft_id: 9, origin, ..Default::default() };
-            let found = find(&disk, &info(recoveries), &replica, false, EngineConfig::default());
+            let found =
+                find(&disk, &info(recoveries), &replica, false, EngineConfig::default(), None);
             found.unwrap().stored.unwrap().hard_state.term.0
         };
         assert!(term_after(1) > 2 + 1_000);
@@ -683,7 +717,7 @@ mod tests {
         disk.0.clone().write(&[write], true).unwrap();
         let found = |raft_id| {
             let replica = v1::ReplicaInfo { raft_id, ..Default::default() };
-            find(&disk, &info(0), &replica, false, EngineConfig::default())
+            find(&disk, &info(0), &replica, false, EngineConfig::default(), None)
         };
         let Err(OpenError::Unloadable(refused)) = found(7) else { panic!("it is not reported") };
         assert!(refused.contains("replica r8 is here"), "{refused}");
@@ -708,7 +742,7 @@ mod tests {
             })
             .unwrap();
             let replica = v1::ReplicaInfo { raft_id: 3, continues: 1, ..Default::default() };
-            find(&disk, &info(0), &replica, false, EngineConfig::default())
+            find(&disk, &info(0), &replica, false, EngineConfig::default(), None)
                 .unwrap()
                 .stored
                 .is_some()
@@ -720,7 +754,7 @@ mod tests {
     fn a_replica_does_not_begin_anew_in_a_folder_from_before_it() {
         let disk = Logs(MemoryStore::new());
         let replica = v1::ReplicaInfo { raft_id: 9, ..Default::default() };
-        let found = || find(&disk, &info(0), &replica, true, EngineConfig::default());
+        let found = || find(&disk, &info(0), &replica, true, EngineConfig::default(), None);
         assert!(matches!(found(), Err(OpenError::Amnesia(_))));
         disk.write_log(LogWrite { shard: SHARD, raft_id: RaftId(8), ..LogWrite::default() })
             .unwrap();
@@ -741,7 +775,7 @@ mod tests {
         };
         disk.write_log(write).unwrap();
         let replica = v1::ReplicaInfo { raft_id: 8, ..Default::default() };
-        let found = find(&disk, &info(0), &replica, false, EngineConfig::default());
+        let found = find(&disk, &info(0), &replica, false, EngineConfig::default(), None);
         assert!(matches!(found, Err(OpenError::Unloadable(_))));
     }
 

@@ -80,27 +80,38 @@ impl DataDisk {
         if lock(&self.short_of_memory).get(&shard).is_some_and(is_recent) {
             return Err(NoMemory.into());
         }
-        let _inside = self.restores.enter_blocking();
         let term = Term(what.replica.origin.map_or(0, |origin| origin.term));
         self.backups.config()?;
         target.kept =
             Kept::find(&self.data.kept_dir(), shard, term).context("read the directory `kept`")?;
         successor.kept = target.kept.as_ref().map(|kept| (kept.index, kept.term));
-        // One value may be too much between two looks at the memory.
-        std::fs::create_dir_all(&folder)?;
-        let tries = Loads::of(&folder.join(RESTORING), Life::of_this_process()?)?;
-        anyhow::ensure!(
-            tries.advice(what.raft_id(), self.began.elapsed()) == Advice::Load,
-            "its restore has ended processes (too little memory?); an orderly restart tries at once"
-        );
-        let restored = tries.watch(|| restore::run(&self.backups, &successor, &mut target));
-        crate::storage::loads::remove(&folder.join(RESTORING));
+        let restored =
+            self.watch_restore(what, || restore::run(&self.backups, &successor, &mut target));
         // If it is empty: nothing else would remove it once the shard has gone elsewhere.
         let _ = std::fs::remove_dir(&folder);
         if restored.as_ref().is_err_and(anyhow::Error::is::<NoMemory>) {
             holdfast_memory::trim();
             lock(&self.short_of_memory).insert(shard, clock::instant());
         }
+        restored
+    }
+
+    /// Runs a load from the store when it has its turn, unless it has ended processes before: one value may be too much between
+    /// two looks at the memory.
+    pub(super) fn watch_restore<T>(
+        &self,
+        what: &Opening,
+        restore: impl FnOnce() -> anyhow::Result<T>,
+    ) -> anyhow::Result<T> {
+        let (_inside, folder) = (self.restores.enter_blocking(), self.folder(what.shard()));
+        std::fs::create_dir_all(&folder)?;
+        let tries = Loads::of(&folder.join(RESTORING), Life::of_this_process()?)?;
+        anyhow::ensure!(
+            tries.advice(what.raft_id(), self.began.elapsed()) == Advice::Load,
+            "its restore has ended processes (too little memory?); an orderly restart tries at once"
+        );
+        let restored = tries.watch(restore);
+        crate::storage::loads::remove(&folder.join(RESTORING));
         restored
     }
 }

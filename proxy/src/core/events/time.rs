@@ -42,7 +42,10 @@ impl WorkerCore {
 
     /// When the next tick is due.
     pub fn tick_interval(&self) -> Duration {
-        if self.base.upstream.is_in_hurry() { Duration::from_millis(1) } else { Self::TICK }
+        // Throttled commands go on evenly: a tick's worth at once would delay other instances.
+        let is_urgent =
+            self.base.upstream.is_in_hurry() || self.rates.is_due_within(&self.base, Self::TICK);
+        if is_urgent { Duration::from_millis(1) } else { Self::TICK }
     }
 
     /// Once a second: closes idle clients and measures the rate of commands.

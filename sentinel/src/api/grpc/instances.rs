@@ -2,9 +2,11 @@
 
 use super::{Service, refusal};
 use crate::metadata::command::DeleteInstance;
-use crate::metadata::instances::check_new;
+use crate::metadata::lifecycle::check_new;
 use crate::metadata::{Command, Outcome};
+use crate::raft::group::Published;
 use crate::schedule::instances;
+use crate::schedule::model::Model;
 use crate::server::instance::Instance;
 use holdfast_platform::clock;
 use holdfast_proto::ids::InstanceId;
@@ -69,11 +71,18 @@ impl Service {
     ) -> Result<InstanceId, Status> {
         let _reserving = self.reserving.lock().await;
         self.check_leader()?;
-        let topology = self.sentinel.group.published().topology;
+        let Published { topology, metadata, .. } = self.sentinel.group.published();
         let is_repeated =
             |it: &&v1::Instance| (&it.uuid, &it.name) == (&request.uuid, &request.name);
         if let Some(instance) = topology.instances.iter().find(is_repeated) {
             return Ok(instance.id());
+        }
+        // Its filling has failed before the first answer arrived.
+        if let Some(gone) = metadata.deleted().iter().find(|it| it.uuid == request.uuid) {
+            return Err(Status::aborted(format!(
+                "{} is deleted again. {}",
+                gone.name, gone.not_restored
+            )));
         }
         check_new(&topology, &request.name, &request.uuid).map_err(|it| refusal(&it))?;
         let (mut view, outdated) = {
@@ -90,8 +99,10 @@ impl Service {
             )));
         }
         view.adopt(clock::monotonic(), &topology);
-        let command = instances::create(&view, &request).map_err(Status::invalid_argument)?;
-        match self.propose_for(request.author, Command::CreateInstance(command)).await? {
+        let command = Model::find(&topology, metadata.deleted(), &request)
+            .and_then(|model| instances::create(&view, &request, model))
+            .map_err(Status::invalid_argument)?;
+        match self.propose_for(request.author, Command::CreateInstance(command.into())).await? {
             Outcome::InstanceCreated { id } => Ok(InstanceId(id)),
             _ => Err(Status::internal("the instance got no id")),
         }
@@ -103,7 +114,10 @@ impl Service {
                 "the instance `default` cannot be deleted: FLUSHALL empties it",
             ));
         }
-        let command = Command::DeleteInstance(DeleteInstance { uuid: request.uuid });
+        let command = Command::DeleteInstance(DeleteInstance {
+            uuid: request.uuid,
+            after_backup: request.after_backup,
+        });
         self.propose_for(request.author, command).await.map(drop)
     }
 

@@ -157,14 +157,7 @@ impl Service {
         command: Command,
     ) -> Result<Outcome, Status> {
         let group = self.sentinel.group.clone();
-        let Published { metadata, topology, .. } = instance.published();
-        let lets_clients_in = matches!(command, Command::ChangeUsers(_) | Command::ChangeAccess(_));
-        if lets_clients_in && topology.spec.as_ref().is_some_and(reports::instances::is_incomplete)
-        {
-            return Err(Status::aborted(
-                "the instance does not have all its keys: wait for `create`, or delete it",
-            ));
-        }
+        let metadata = instance.published().metadata;
         metadata.check_users(&command).map_err(|it| refusal(&it))?;
         let command = command.of_instance(instance.id);
         self.check_not_waiting(&command)?;
@@ -523,6 +516,8 @@ impl Api for Service {
                 .iter()
                 .filter_map(|it| Some((it.id.0, backup::status(it)?)))
                 .collect(),
+            // After the topology: an instance that has just gone is in both, and not in neither.
+            deleted: self.sentinel.group.published().metadata.deleted().to_vec(),
             ..Default::default()
         };
         let shown = if scope.is_installation() { Some(whole) } else { whole.view(instance.id) };

@@ -54,6 +54,7 @@ impl Sentinel {
             .into(),
             last_seen_ms_ago: now.saturating_sub(node.last_reply).as_millis() as u64,
             replicas: node.replicas.iter().map(judged).collect(),
+            loads: node.loads.clone(),
             short_of_room: node.short_of_room,
             follows_others: node.follows_others,
             misses_topology: node.misses_topology,

@@ -1,6 +1,5 @@
 //! Commands that are run on a proxy for an operator: what only they can tell.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
@@ -14,12 +13,10 @@ use holdfast_proto::internal;
 use holdfast_proto::resp::encode;
 use holdfast_proto::resp::reply::{ReplyScanner, Value};
 use holdfast_proto::sentinel_client::INSTANCE_HEADER;
-use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::answer::Problem;
 use super::desk::Desk;
-use crate::reports::condition::present_proxies;
 
 /// A proxy waits for its shards, and for other proxies.
 const PATIENCE: Duration = Duration::from_secs(4);
@@ -48,23 +45,6 @@ pub(super) async fn run_all(
         }
     }
     Err(Problem::unavailable(last))
-}
-
-/// Has all proxies that can be reached run a command. It is an error if none does.
-pub(super) async fn run_everywhere(desk: &Arc<Desk>, command: &[&str]) -> Result<(), Problem> {
-    let request = encoded(desk, &[command.iter().map(|word| word.as_bytes()).collect()]).await?;
-    let mut runs = JoinSet::new();
-    for proxy in present_proxies(&desk.shared.installation()) {
-        let (desk, addr, request) = (Arc::clone(desk), proxy.admin_addr.clone(), request.clone());
-        runs.spawn(async move {
-            let replies =
-                timeout(PATIENCE, ask(&desk, &addr, &request, 1, internal::REPLIES_BYTES_MAX))
-                    .await;
-            matches!(replies, Ok(Ok(replies)) if !replies[0].is_error())
-        });
-    }
-    let none = || Problem::unavailable(format!("no proxy runs {}", command.join(" ")));
-    runs.join_all().await.contains(&true).then_some(()).ok_or_else(none)
 }
 
 async fn encoded(desk: &Desk, commands: &[Vec<&[u8]>]) -> Result<BytesMut, Problem> {

@@ -10,27 +10,30 @@ use holdfast_platform::config_file::to_hex;
 use holdfast_platform::random;
 use holdfast_proto::instance::DEFAULT_NAME;
 use holdfast_proto::sentinel_client::ClientError;
-use holdfast_proto::v1::{CreateInstanceRequest, Topology};
+use holdfast_proto::v1::{CreateInstanceRequest, Moment, Topology};
 use serde::Deserialize;
 use serde_json::json as object;
 use tonic::Code;
 
 use super::answer::{Answer, Body, Problem, json};
 use super::desk::Desk;
-use super::last_backup;
+use super::jobs::accepted;
 use super::query::{is_forced, number, parameter};
 use super::secrets::secret;
 use crate::reports::instances::{self, Summary};
+use crate::reports::lifecycle::{self, Deleted};
 use crate::{input, reports};
 
-/// Those that the caller may use. What is free tells of the others, so a limited operator is not told.
+/// Those that the caller may use. What is free or deleted tells of the others, so a limited operator is not told.
 pub(super) async fn list(Extension(desk): Extension<Arc<Desk>>) -> Answer {
     let status = desk.sentinels.for_installation().status().await?;
     let topology = status.topology.as_ref().ok_or_else(Problem::no_topology)?;
     let mut all = instances::all(&status);
     all.retain(|it| topology.instance_named(&it.name).is_some_and(|id| desk.caller.may_use(id)));
     let free = (!desk.caller.is_limited()).then(|| instances::free_bytes(topology));
-    Ok(json(&object!({ "instances": all, "free_bytes": free })))
+    let deleted = status.deleted.iter().rev().filter(|_| !desk.caller.is_limited());
+    let deleted: Vec<_> = deleted.map(Deleted::of).collect();
+    Ok(json(&object!({ "instances": all, "deleted": deleted, "free_bytes": free })))
 }
 
 #[derive(Deserialize)]
@@ -46,6 +49,16 @@ pub(super) struct NewInstance {
     shards: u32,
     #[serde(default)]
     replicas: u32,
+    #[serde(default)]
+    port: u32,
+    /// The name or id of the instance that it is filled from, as it is now or as of one of the next three.
+    #[serde(default)]
+    from: String,
+    #[serde(default)]
+    backup: String,
+    at_ms: Option<u64>,
+    /// An entry that a search of the log has found.
+    before: Option<String>,
     /// The same again, with the same name, gives the same instance.
     nonce: Option<u64>,
 }
@@ -54,7 +67,29 @@ pub(super) async fn create(
     Extension(desk): Extension<Arc<Desk>>,
     Body(asked): Body<NewInstance>,
 ) -> Answer {
-    let NewInstance { name, plan, memory, shards, replicas, nonce } = asked;
+    let NewInstance {
+        name,
+        plan,
+        memory,
+        shards,
+        replicas,
+        port,
+        from,
+        backup,
+        at_ms,
+        before,
+        nonce,
+    } = asked;
+    let moment = match (at_ms, before) {
+        (None, None) => None,
+        (Some(at_ms), None) => Some(Moment { at_ms, ..Default::default() }),
+        (None, Some(entry)) => Some(Moment {
+            before: Some(entry.parse().map_err(Problem::bad)?),
+            ..Default::default()
+        }),
+        (Some(_), Some(_)) => return Err(Problem::bad("give `at_ms` or `before`, not both")),
+    };
+    let is_filled = !from.is_empty();
     let memory_bytes =
         memory.as_deref().map_or(Ok(0), input::memory_limit).map_err(Problem::bad)?;
     // A repeated request finds its instance by the uuid's end. The beginning is always new: backups lie under the uuid, and
@@ -68,8 +103,13 @@ pub(super) async fn create(
         memory_bytes,
         shards,
         replicas,
+        port,
+        from,
+        backup,
+        moment,
         ..Default::default()
     };
+    let uuid = request.uuid.clone();
     let own = |installation: &Topology| {
         let id = installation
             .instances
@@ -81,7 +121,15 @@ pub(super) async fn create(
     let refusal = match desk.sentinels.create_instance(request).await {
         Ok(id) => {
             desk.shared.applied(|topology| topology.last_instance_id >= id.0).await?;
-            Problem(StatusCode::CONFLICT, format!("the instance {name} was deleted again at once"))
+            let status = desk.sentinels.for_installation().status().await?;
+            let failure = lifecycle::jobs(&status)
+                .into_iter()
+                .find(|job| job.id == lifecycle::filling_id(&uuid));
+            let text = failure.map_or_else(
+                || format!("the instance {name} was deleted again at once"),
+                |job| job.text,
+            );
+            Problem(StatusCode::CONFLICT, text)
         }
         Err(error) if matches!(&error, ClientError::Refused(it) if it.code() == Code::AlreadyExists) =>
         {
@@ -93,10 +141,12 @@ pub(super) async fn create(
     let view = own(&desk.shared.installation()).ok_or(refusal)?;
     let uris =
         reports::uris(&view, "default", view.spec.as_ref().and_then(reports::known_password));
-    let id = view.uuid_of(view.own_instance()).map(to_hex);
-    let shown =
-        object!({ "name": name, "id": id, "maxmemory": view.settings().maxmemory, "uris": uris });
-    Ok((StatusCode::CREATED, json(&shown)).into_response())
+    let uuid = view.uuid_of(view.own_instance()).unwrap_or_default();
+    let shown = object!({ "name": name, "id": to_hex(uuid), "maxmemory": view.settings().maxmemory, "uris": uris });
+    Ok(match is_filled {
+        true => accepted(&desk, &lifecycle::filling_id(uuid), shown),
+        false => (StatusCode::CREATED, json(&shown)).into_response(),
+    })
 }
 
 /// `?force=1` confirms. `backup=0` takes no last backup, and with `id=ID` no later instance of the name is hit.
@@ -109,33 +159,24 @@ pub(super) async fn delete(
         return Err(Problem::bad("the instance `default` cannot be deleted: FLUSHALL empties it"));
     }
     let query = query.as_deref();
-    let desk = Arc::new(
-        Desk::of_instance(Arc::clone(&desk.shared), desk.caller.clone(), name.clone()).await?,
-    );
-    let status = desk.sentinels.status().await?;
-    let Summary { id, keys, .. } = Summary::of(&status).ok_or_else(Problem::no_topology)?;
-    if parameter(query, "id").is_some_and(|meant| meant != id) {
+    let own =
+        Desk::of_instance(Arc::clone(&desk.shared), desk.caller.clone(), name.clone()).await?;
+    let status = own.sentinels.status().await?;
+    let summary = Summary::of(&status).ok_or_else(Problem::no_topology)?;
+    let Summary { id, keys, .. } = &summary;
+    if parameter(query, "id").is_some_and(|meant| meant != *id) {
         return Err(Problem::not_found(format!(
             "the instance {name} is another one by now, with the id {id}"
         )));
     }
-    let view = status.topology.unwrap_or_default();
-    let uuid = view.uuid_of(view.own_instance()).ok_or_else(Problem::no_topology)?.to_vec();
-    let backs_up = number(query, "backup")? != Some(0)
-        && status.backups.is_some()
-        && !view.spec.as_ref().is_some_and(instances::is_incomplete);
-    let without_backup = |Problem(code, reason)| {
-        let text = format!(
-            "nothing is deleted, as there is no last backup: {reason}. Try again, or delete it without one (backup=0)"
-        );
-        Problem(code, text)
-    };
-    if backs_up && keys.is_none() {
-        return Err(without_backup(Problem(
-            StatusCode::CONFLICT,
-            "a shard has no primary".to_owned(),
-        )));
-    }
+    let backs_up =
+        instances::needs_last_backup(&status, &summary, number(query, "backup")? != Some(0))
+            .map_err(|why| {
+                Problem(
+                    StatusCode::CONFLICT,
+                    format!("{why}: try again, or delete it without one (backup=0)"),
+                )
+            })?;
     if !is_forced(query)? {
         let keys = keys.map_or_else(|| "its".to_owned(), |keys| format!("its {keys}"));
         let backup = if backs_up { "after a last backup" } else { "with no last backup" };
@@ -144,11 +185,9 @@ pub(super) async fn delete(
         );
         return Err(Problem(StatusCode::PRECONDITION_REQUIRED, text));
     }
-    let backup =
-        if backs_up { Some(last_backup::take(&desk).await.map_err(without_backup)?) } else { None };
-    desk.sentinels.delete_instance(uuid.into()).await?;
-    let restore = backup.as_ref().map(|_| format!("holdfast create {name} --from {id}"));
-    Ok(json(
-        &object!({ "name": name, "id": id, "deleted": true, "backup": backup, "restore": restore }),
-    ))
+    let view = status.topology.unwrap_or_default();
+    let uuid = view.uuid_of(view.own_instance()).ok_or_else(Problem::no_topology)?;
+    desk.sentinels.delete_instance(uuid.to_vec().into(), backs_up).await?;
+    let shown = object!({ "name": name, "id": id, "deleted": !backs_up });
+    Ok(if backs_up { accepted(&desk, &lifecycle::deletion_id(uuid), shown) } else { json(&shown) })
 }

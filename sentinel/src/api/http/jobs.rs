@@ -13,6 +13,7 @@ use serde_json::Value;
 use super::answer::{Answer, Problem, json};
 use super::desk::Desk;
 use crate::reports::jobs::{self, Job, State};
+use crate::reports::lifecycle;
 
 /// The job that is done when all instances are as planned.
 const PLANS: &str = "plans";
@@ -74,5 +75,8 @@ fn of_installation(status: &StatusReply) -> Vec<Job> {
         false => (State::Running, left.join("; ")),
     };
     let drains = topology.nodes.iter().filter_map(|node| jobs::drain(status, topology, node));
-    drains.chain([Job { id: PLANS.to_owned(), state, text }]).collect()
+    drains
+        .chain([Job { id: PLANS.to_owned(), state, text }])
+        .chain(lifecycle::jobs(status))
+        .collect()
 }

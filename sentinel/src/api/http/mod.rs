@@ -16,7 +16,6 @@ mod files;
 mod instances;
 mod jobs;
 mod keys;
-mod last_backup;
 mod operators;
 mod query;
 mod reads;

@@ -2,6 +2,7 @@
 
 use super::runner::{Job, Next};
 use crate::jobs::backup::{Answer, Content, Order, Task};
+use crate::jobs::lifecycle;
 use crate::metadata::Command;
 use crate::metadata::backups::{BackupChange, BackupStep};
 use crate::raft::group::Published;
@@ -141,8 +142,9 @@ async fn carry_out(instance: &Instance, order: &Order) -> Result<Answer, Status>
             let node = instance.sentinel.known_addressee(order.node)?;
             let group = instance.published();
             let settings = group.topology.settings();
-            // An old one may be the last that can be restored.
-            let keep = (!group.metadata.backups().is_damaged()).then_some(v1::KeepBackups {
+            // An old one may be the last that can be restored, or the one that a new instance is being filled from.
+            let is_needed = group.metadata.backups().is_damaged() || is_read(instance);
+            let keep = (!is_needed).then_some(v1::KeepBackups {
                 days: settings.backup_keep_days,
                 weeks: settings.backup_keep_weeks,
                 months: settings.backup_keep_months,
@@ -166,4 +168,9 @@ async fn carry_out(instance: &Instance, order: &Order) -> Result<Answer, Status>
             Ok(Answer::ManifestStored)
         }
     }
+}
+
+fn is_read(instance: &Instance) -> bool {
+    let installation = instance.sentinel.group.published().topology;
+    installation.uuid_of(instance.id).is_some_and(|uuid| lifecycle::is_read(&installation, uuid))
 }

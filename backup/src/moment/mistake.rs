@@ -1,17 +1,16 @@
 //! The command that is to be undone, and where each shard has its part of it.
 
 use super::past::Past;
-use super::source::Source;
+use crate::Manifest;
+use crate::archive::Part;
+use crate::rebuild::{Objects, ShardArchive};
+use crate::search::Command;
+use crate::transactions::{Position, Rounds};
 use anyhow::{Context, bail};
-use holdfast_backup::Manifest;
-use holdfast_backup::archive::Part;
-use holdfast_backup::search::Command;
-use holdfast_backup::transactions::{Position, Rounds};
 use holdfast_engine::replay::{Record, Round, records};
 use holdfast_proto::ids::WorkerId;
-use holdfast_proto::{level, transaction};
+use holdfast_proto::{level, transaction, v1};
 use std::collections::BTreeMap;
-use std::str::FromStr;
 
 /// The moments of two shards' entries differ by less, unless a clock was set.
 const SKEW_MS: u64 = 2_000;
@@ -20,29 +19,9 @@ const PARTS_WITHIN_MS: u64 = 10_000;
 /// So are those of one whose keys were divided among them: there each part has other arguments.
 const DIVIDED_WITHIN_MS: u64 = 50;
 
-/// `SHARD:INDEX:RECORD`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct EntryName {
-    shard: u32,
-    index: u64,
-    record: u32,
-}
-
-impl FromStr for EntryName {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let wrong = || format!("'{text}' is no entry like 2:10433:0; `backup log` shows them");
-        let numbers: Result<Vec<u64>, _> = text.split(':').map(str::parse).collect();
-        let Ok([shard, index, record]) = numbers.as_deref() else { return Err(wrong()) };
-        let small = |number: u64| u32::try_from(number).map_err(|_| wrong());
-        Ok(Self { shard: small(*shard)?, index: *index, record: small(*record)? })
-    }
-}
-
 /// A command in the logs.
 #[derive(Clone, Debug)]
-pub(super) struct Mistake {
+pub(crate) struct Mistake {
     /// Unix time in ms.
     pub(super) at_ms: u64,
     shard: u32,
@@ -85,40 +64,39 @@ impl Mistake {
         }
     }
 
-    /// Looks the entry up.
-    pub(super) async fn find(source: &Source, name: EntryName) -> anyhow::Result<Self> {
-        let (past, source) = (Past::of(source).await?, source.clone());
-        let EntryName { shard, index, record: number } = name;
-        let reading = move || {
-            let mut found = None;
-            let has_it = |(of, part): &(u32, Part)| {
-                *of == shard && (part.first..=part.last).contains(&index)
-            };
-            visit(&source, &past, all_parts(&past).filter(has_it), |place, record| {
-                if (place.index, record.number) == (index, number) {
-                    found = Some(Self::new(place, record));
-                }
-            })?;
-            found.with_context(|| format!("entry {shard}:{index}:{number} is not archived"))
-        };
-        tokio::task::spawn_blocking(reading).await?
+    /// Looks the entry up. Blocks.
+    pub(super) fn find(
+        objects: &dyn Objects,
+        past: &Past,
+        name: v1::LogPosition,
+    ) -> anyhow::Result<Self> {
+        let v1::LogPosition { shard, index, record: number } = name;
+        let mut found = None;
+        let has_it =
+            |(of, part): &(u32, Part)| *of == shard && (part.first..=part.last).contains(&index);
+        visit(objects, past, all_parts(past).filter(has_it), |place, record| {
+            if (place.index, record.number) == (index, number) {
+                found = Some(Self::new(place, record));
+            }
+        })?;
+        found.with_context(|| format!("entry {shard}:{index}:{number} is not archived"))
     }
 
     /// Finds where the other shards' logs end. Blocks.
-    pub(super) fn locate(&mut self, source: &Source, past: &Past) -> anyhow::Result<()> {
+    pub(super) fn locate(&mut self, objects: &dyn Objects, past: &Past) -> anyhow::Result<()> {
         if let Some(id) = self.finishes {
-            *self = self.commit_of(id, source, past)?;
+            *self = self.commit_of(id, objects, past)?;
         }
         let (own, at_ms) = (self.shard, self.at_ms);
         let near = |ms| all_parts(past).filter(move |(_, part)| distance_ms(part, at_ms) <= ms);
         if self.may_be_scattered {
             let others = near(PARTS_WITHIN_MS).filter(|(shard, _)| *shard != own);
-            return visit(source, past, others, |place, record| {
+            return visit(objects, past, others, |place, record| {
                 self.consider(place.shard, place.index, place.at_ms, record);
             });
         }
         let mut rounds = Rounds::default();
-        visit(source, past, near(SKEW_MS), |place, record| {
+        visit(objects, past, near(SKEW_MS), |place, record| {
             if place.at_ms.abs_diff(at_ms) <= SKEW_MS {
                 rounds.note(place.shard, place.index, place.at_ms, record);
             }
@@ -129,7 +107,12 @@ impl Mistake {
     }
 
     /// It is mostly a millisecond earlier, but a participant may have been down for long.
-    fn commit_of(&self, id: transaction::Id, source: &Source, past: &Past) -> anyhow::Result<Self> {
+    fn commit_of(
+        &self,
+        id: transaction::Id,
+        objects: &dyn Objects,
+        past: &Past,
+    ) -> anyhow::Result<Self> {
         let may_have_it = |(shard, part): &(u32, Part)| {
             *shard != self.shard && part.piece.from_ms <= self.at_ms + SKEW_MS
         };
@@ -137,7 +120,7 @@ impl Mistake {
         parts.sort_by_key(|(_, part)| distance_ms(part, self.at_ms));
         for part in parts {
             let mut found = None;
-            visit(source, past, [part], |place, record| {
+            visit(objects, past, [part], |place, record| {
                 if record.rounds().any(|round| round == (id, Round::Commit)) {
                     found = Some(Self::new(place, record));
                 }
@@ -190,19 +173,21 @@ fn distance_ms(part: &Part, at_ms: u64) -> u64 {
 
 /// Hands over the records of these parts.
 fn visit(
-    source: &Source,
+    objects: &dyn Objects,
     past: &Past,
     parts: impl IntoIterator<Item = (u32, Part)>,
     mut take: impl FnMut(Place, &Record<'_>),
 ) -> anyhow::Result<()> {
+    // One by one: to be looked at they need not follow on each other, and after a recovery they may not.
     parts.into_iter().try_for_each(|(shard, part)| {
-        source.read_log(&past.cluster_id, shard, &[part], |heading, entry| {
+        let archive = ShardArchive { objects, cluster_id: &past.cluster_id, shard };
+        archive.read_log(&[part], |heading, entry| {
             let (batch, records) = records(entry.index, &entry.data)?;
             let at_ms = batch.time_ms.saturating_add_signed(heading.clock_ahead_ms);
             for record in records {
                 take(Place { shard, index: entry.index, at_ms, level: batch.level }, &record?);
             }
-            Ok(())
+            Ok(true)
         })
     })
 }
@@ -210,7 +195,7 @@ fn visit(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use holdfast_backup::ShardPart;
+    use crate::ShardPart;
     use holdfast_proto::frame::{RecordHeader, RecordOp};
     use holdfast_proto::resp::encode;
     use holdfast_proto::slot::Slot;
@@ -249,8 +234,8 @@ mod tests {
 
     #[test]
     fn entries_have_three_numbers() {
-        assert_eq!("2:70:1".parse(), Ok(EntryName { shard: 2, index: 70, record: 1 }));
-        assert!("2:70".parse::<EntryName>().is_err() && "a:1:2".parse::<EntryName>().is_err());
+        assert_eq!("2:70:1".parse(), Ok(v1::LogPosition { shard: 2, index: 70, record: 1 }));
+        assert!(["2:70", "a:1:2"].iter().all(|text| text.parse::<v1::LogPosition>().is_err()));
     }
 
     #[test]
