@@ -87,7 +87,7 @@ mod tests {
     async fn of_a_deleted_instance_only_what_an_operator_has_asked_for_stays() {
         let folder = tempfile::tempdir().unwrap();
         let store = Store::open(&StoreConfig::new(
-            &format!("file://{}", folder.path().display()),
+            format!("file://{}", folder.path().display()),
             folder.path(),
         ))
         .unwrap();

@@ -76,7 +76,7 @@ fn instance_of(uri: &str) -> String {
 
 /// The instances for which the proxy's metrics count a command. They show nothing that a client has sent.
 async fn counted_for(cluster: &Cluster, command: &str) -> Vec<String> {
-    let topology = cluster.sentinels().status().await.unwrap().topology.unwrap();
+    let topology = cluster.status().await.unwrap().topology.unwrap();
     let page = http::read(&topology.proxies[0].admin_addr, "/metrics", 16 << 20).await.unwrap();
     let page = String::from_utf8(page.into_body().to_vec()).unwrap();
     assert!(!page.contains(MARK));
