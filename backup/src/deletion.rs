@@ -1,6 +1,6 @@
 //! Deleting backups outside of their retention: one at an operator's request, or those of a deleted instance.
 
-use crate::{BackupError, Store};
+use crate::{BackupError, Store, archive};
 
 /// What a deletion has done.
 #[derive(Debug)]
@@ -49,33 +49,34 @@ pub async fn delete(
 }
 
 /// Removes what was stored unasked of an instance that is gone. Returns the backups that stay: manual, pinned and unreadable
-/// ones, and those that are being read, with the log.
+/// ones. `None`: a restore reads from it, so nothing was removed.
 pub async fn prune_deleted(
     store: &Store,
     cluster_id: &str,
     now_ms: u64,
-) -> Result<Vec<String>, BackupError> {
-    let mut left = Vec::new();
+) -> Result<Option<Vec<String>>, BackupError> {
+    let (mut due, mut left) = (Vec::new(), Vec::new());
     for (id, manifest) in store.all_manifests(cluster_id).await? {
-        let is_due = match manifest {
-            Ok(manifest) => manifest.scheduled && !store.holds(cluster_id, &id).await?.hold(now_ms),
-            Err(BackupError::Missing(_)) => true,
-            Err(BackupError::Damaged { .. }) => false,
+        let holds = store.holds(cluster_id, &id).await?;
+        if holds.is_read(now_ms) {
+            return Ok(None);
+        }
+        match manifest {
+            Ok(manifest) if manifest.scheduled && !holds.pinned => due.push(id),
+            Err(BackupError::Missing(_)) => due.push(id),
+            Ok(_) | Err(BackupError::Damaged { .. }) => left.push(id),
             Err(error) => return Err(error),
-        };
-        if is_due {
-            store.delete_backup(cluster_id, &id).await?;
-        } else {
-            left.push(id);
         }
     }
-    if left.is_empty()
-        && let Err(error) = store.delete_folder(cluster_id).await
-        && !matches!(error, BackupError::Missing(_))
-    {
-        return Err(error);
+    for id in due {
+        store.delete_backup(cluster_id, &id).await?;
     }
-    Ok(left)
+    let folder =
+        if left.is_empty() { cluster_id.to_owned() } else { archive::logs_folder(cluster_id) };
+    match store.delete_folder(&folder).await {
+        Ok(_) | Err(BackupError::Missing(_)) => Ok(Some(left)),
+        Err(error) => Err(error),
+    }
 }
 
 #[cfg(test)]
@@ -111,10 +112,12 @@ mod tests {
                 .unwrap();
         }
         store.put(&retention::pin_name("a", "pinned"), Vec::new()).await.unwrap();
-        assert_eq!(prune_deleted(&store, "a", 0).await.unwrap(), ["manual", "pinned"]);
+        store.put(&format!("{}/piece", archive::folder("a", 1)), Vec::new()).await.unwrap();
+        assert_eq!(prune_deleted(&store, "a", 0).await.unwrap().unwrap(), ["manual", "pinned"]);
+        assert!(store.log_shards("a").await.unwrap().is_empty());
         assert_eq!(store.backups("a").await.unwrap(), ["manual", "pinned"]);
         for _ in 0..2 {
-            assert!(prune_deleted(&store, "b", 0).await.unwrap().is_empty());
+            assert!(prune_deleted(&store, "b", 0).await.unwrap().unwrap().is_empty());
             assert_eq!(store.clusters().await.unwrap(), ["a", "c"]);
         }
     }

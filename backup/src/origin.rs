@@ -130,7 +130,7 @@ impl Share<'_> {
         if let Some(log) = &state.log {
             for source in self.sources(origin) {
                 let replay = state.rebuild((objects, log), source.shard, &mut homes, || {})?;
-                engine = self.add(engine, source, replay.into_file())?;
+                engine = self.add(engine, source, replay.drain_into_file())?;
             }
         } else {
             let backup = state.backup.as_ref().context("neither a backup nor a log")?;

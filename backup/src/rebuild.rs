@@ -15,6 +15,11 @@ use tokio::runtime::Handle;
 pub trait Objects {
     /// The plain content of one.
     fn open(&self, name: &str) -> anyhow::Result<Box<dyn Read + '_>>;
+
+    /// Fails if there is no memory to go on with a state of this size. A short entry may make much.
+    fn admit(&self, _data_bytes: u64) -> anyhow::Result<()> {
+        Ok(())
+    }
 }
 
 /// A store with its keys, for a thread that may block.
@@ -196,7 +201,11 @@ impl ShardArchive<'_> {
             }
             Ok(true)
         })?;
-        self.read_log(parts, |_, Entry { index, data, .. }| apply(&mut replay, index, &data))?;
+        self.read_log(parts, |_, Entry { index, data, .. }| {
+            let goes_on = apply(&mut replay, index, &data)?;
+            self.objects.admit(replay.engine().memory_used() as u64)?;
+            Ok(goes_on)
+        })?;
         Ok(replay)
     }
 

@@ -62,7 +62,7 @@ impl Holds {
         self.pinned || self.read_ms.is_some_and(|ms| now_ms < ms.saturating_add(BEFORE_LOSS_MS))
     }
 
-    fn is_read(&self, now_ms: u64) -> bool {
+    pub(crate) fn is_read(&self, now_ms: u64) -> bool {
         self.read_ms.is_some_and(|ms| now_ms < ms.saturating_add(ABANDONED_AFTER_MS))
     }
 }

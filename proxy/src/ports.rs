@@ -3,11 +3,13 @@
 use crate::client_io;
 use crate::serve::BACKLOG;
 use crate::worker::Worker;
+use holdfast_platform::sync::lock;
 use holdfast_platform::tls::TlsSettings;
 use holdfast_proto::ids::InstanceId;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::rc::Rc;
+use std::sync::{Arc, Mutex, Weak};
 use tokio::task::JoinHandle;
 
 /// Of one worker.
@@ -32,18 +34,17 @@ impl Ports {
             let known = former.remove(&key);
             let has_failed = matches!(known, Some(None));
             let listen = || {
-                let bound =
-                    bind(SocketAddr::new(ip, port)).and_then(tokio::net::TcpListener::from_std);
+                let bound = claim(SocketAddr::new(ip, port));
                 if let (Err(error), false) = (&bound, has_failed) {
                     tracing::error!(port, %error, "the port of an instance cannot be bound");
                 }
-                let accept = client_io::accept(
-                    worker.clone(),
-                    bound.ok()?,
-                    self.tls.clone(),
-                    Some(instance),
-                );
-                Some(tokio::task::spawn_local(accept))
+                let (listener, claim) = bound.ok()?;
+                let accept =
+                    client_io::accept(worker.clone(), listener, self.tls.clone(), Some(instance));
+                Some(tokio::task::spawn_local(async move {
+                    accept.await;
+                    drop(claim);
+                }))
             };
             self.listeners.insert(key, known.flatten().or_else(listen));
         }
@@ -57,6 +58,19 @@ impl Ports {
     }
 }
 
+/// Binds a port that nothing has but other workers, for the same purpose. It counts as theirs while they keep the token.
+fn claim(addr: SocketAddr) -> std::io::Result<(tokio::net::TcpListener, Arc<()>)> {
+    static CLAIMS: Mutex<BTreeMap<u16, Weak<()>>> = Mutex::new(BTreeMap::new());
+    let mut claims = lock(&CLAIMS);
+    let token = match claims.get(&addr.port()).and_then(Weak::upgrade) {
+        Some(token) => token,
+        // This fails also where the owner would share the port, as a proxy does.
+        None => TcpListener::bind(addr).map(|_| Arc::new(()))?,
+    };
+    claims.insert(addr.port(), Arc::downgrade(&token));
+    Ok((tokio::net::TcpListener::from_std(bind(addr)?)?, token))
+}
+
 /// A socket that shares its port with those of the other workers.
 pub(crate) fn bind(addr: SocketAddr) -> std::io::Result<TcpListener> {
     use socket2::{Domain, Protocol, Socket, Type};
@@ -67,4 +81,19 @@ pub(crate) fn bind(addr: SocketAddr) -> std::io::Result<TcpListener> {
     socket.bind(&addr.into())?;
     socket.listen(BACKLOG)?;
     Ok(socket.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn workers_share_the_port_of_an_instance_but_not_that_of_a_proxy() {
+        let proxy = bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let addr = proxy.local_addr().unwrap();
+        assert!(claim(addr).is_err());
+        drop(proxy);
+        let _first = claim(addr).unwrap();
+        claim(addr).unwrap();
+    }
 }

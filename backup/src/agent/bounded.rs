@@ -37,19 +37,19 @@ impl<'a> Bounded<'a> {
         }
         self.was_short.get()
     }
-
-    /// A short entry may make much.
-    pub(super) fn look_after_entry(&self, data_bytes: u64) -> Result<(), NoMemory> {
-        if data_bytes.abs_diff(self.seen_bytes.get()) < self.reserve_bytes() / 4 {
-            return Ok(());
-        }
-        self.seen_bytes.set(data_bytes);
-        if self.is_short() { Err(NoMemory) } else { Ok(()) }
-    }
 }
 
 impl Objects for Bounded<'_> {
     fn open(&self, name: &str) -> anyhow::Result<Box<dyn Read + '_>> {
         Ok(Box::new(WatchedReader::new(self.vault.open(name)?, || self.is_short())))
+    }
+
+    fn admit(&self, data_bytes: u64) -> anyhow::Result<()> {
+        if data_bytes.abs_diff(self.seen_bytes.get()) < self.reserve_bytes() / 4 {
+            return Ok(());
+        }
+        self.seen_bytes.set(data_bytes);
+        anyhow::ensure!(!self.is_short(), NoMemory);
+        Ok(())
     }
 }

@@ -90,7 +90,10 @@ impl Backups {
         let prune = async |store: Result<_, BackupError>| {
             deletion::prune_deleted(&store?, &to_hex(uuid), now_ms).await
         };
-        prune(self.store()?.open()).await.map_err(|error| Status::unavailable(error.to_string()))
+        let left = prune(self.store()?.open())
+            .await
+            .map_err(|error| Status::unavailable(error.to_string()))?;
+        left.ok_or_else(|| Status::unavailable("a restore reads them"))
     }
 }
 
@@ -109,7 +112,7 @@ async fn find_state(
         manifest::sort(&mut backups);
         let past = Past::read(store, Some(vault.clone()), &cluster_id).await?;
         return State::newest(&past, backups.pop(), listener)
-            .with_context(|| format!("the store has nothing of {source_name}"));
+            .with_context(|| format!("the store has nothing of {source_name} ({cluster_id}); `holdfast list` has the ids of others of that name"));
     }
     // The name becomes part of a path.
     let is_listed = store.backups(&cluster_id).await?.contains(backup);
@@ -139,6 +142,10 @@ struct Counted<'a, T>(T, &'a Progress);
 impl Objects for Counted<'_, &dyn Objects> {
     fn open(&self, name: &str) -> anyhow::Result<Box<dyn Read + '_>> {
         Ok(Box::new(Counted(self.0.open(name)?, self.1)))
+    }
+
+    fn admit(&self, data_bytes: u64) -> anyhow::Result<()> {
+        self.0.admit(data_bytes)
     }
 }
 

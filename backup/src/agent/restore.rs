@@ -137,10 +137,7 @@ pub fn run(
         Replay::new(target.load_kept(empty)?)
     } else if end.is_some() {
         let objects = Bounded::new(&vault);
-        let apply = |replay: &mut Replay, index, entry: &[u8]| {
-            target.apply(replay, index, entry)?;
-            Ok(objects.look_after_entry(replay.engine().memory_used() as u64)?)
-        };
+        let apply = |replay: &mut Replay, index, entry: &[u8]| target.apply(replay, index, entry);
         let latest = ShardArchive { objects: &objects, ..archive }.latest(backup, &chain, apply);
         latest
             .map_err(|it| if objects.was_short.get() { NoMemory.into() } else { with_advice(it) })?

@@ -75,7 +75,11 @@ pub(crate) async fn run(args: &CreateArgs, installation: &ClusterArgs) -> anyhow
         await_shards(&cluster).await?;
         await_proxies(&cluster, installation).await;
         if let Some(port) = args.port {
-            await_port(&cluster, port).await?;
+            match await_port(&cluster, port).await {
+                // What has taken long to load is not given up for that.
+                Err(error) if args.from.is_some() => eprintln!("holdfast: {error:#}"),
+                checked => checked?,
+            }
         }
         Ok(cluster)
     };
@@ -154,7 +158,9 @@ async fn await_proxies(cluster: &ClusterArgs, installation: &ClusterArgs) {
 /// Something else may have the port on a proxy's machine. With `--via` this machine cannot tell.
 async fn await_port(cluster: &ClusterArgs, port: u16) -> anyhow::Result<()> {
     let (uris, tls) = (present_uris(cluster).await?, cluster.tls()?);
-    let uris = uris.iter().map(|uri| Uri::parse(uri)).collect::<anyhow::Result<Vec<_>>>()?;
+    // With the user's name, any port of a proxy would do.
+    let uris = uris.iter().map(|uri| Ok(Uri { user: None, ..Uri::parse(uri)? }));
+    let uris = uris.collect::<anyhow::Result<Vec<_>>>()?;
     let wait = async {
         for uri in uris.iter().cycle() {
             if let Ok(Ok(_)) =

@@ -40,7 +40,7 @@ pub(super) async fn follow(
             Err(_) => {}
         }
         if heard.elapsed() > SILENCE_MAX {
-            bail!("no sentinel leads. The work goes on when one does: see `holdfast list`");
+            bail!("no sentinel has led for a minute: see `holdfast status`");
         }
         tokio::time::sleep((begun.elapsed() / 16).clamp(PAUSE_MIN, PAUSE_MAX)).await;
     }

@@ -184,8 +184,14 @@ impl Replay {
         &self.engine
     }
 
-    /// The state as a file that [`FileReader`](crate::rdb::FileReader) reads. Its keys are freed as they are read.
+    /// The state as a file that [`FileReader`](crate::rdb::FileReader) reads.
     pub fn into_file(mut self) -> impl Read {
+        self.engine.checkpoint_begin();
+        StateFile { engine: self.engine, bytes: Vec::new(), at: 0, done: false }
+    }
+
+    /// The same, but its keys are freed as they are read.
+    pub fn drain_into_file(mut self) -> impl Read {
         self.engine.checkpoint_begin();
         (0..self.engine.cfg.databases).for_each(|db| self.engine.space.flush(db));
         StateFile { engine: self.engine, bytes: Vec::new(), at: 0, done: false }

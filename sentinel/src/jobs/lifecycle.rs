@@ -5,8 +5,12 @@ use crate::metadata::backups::{BackupChange, BackupStep, BeginBackup};
 use crate::metadata::command::{AdvanceInstance, InstanceStep};
 use crate::metadata::replicas::places;
 use crate::metadata::{Command, Metadata};
-use holdfast_proto::ids::InstanceId;
+use holdfast_proto::ids::{InstanceId, NodeId};
 use holdfast_proto::v1;
+use std::time::Duration;
+
+/// Enough for a machine to start again.
+const NODE_AWAITED_FOR: Duration = Duration::from_mins(10);
 
 #[derive(Debug, PartialEq)]
 pub enum Step {
@@ -127,7 +131,7 @@ fn outcome_of_loads(view: &ClusterView, id: InstanceId) -> Option<InstanceStep> 
         };
         let failure = |replica: &v1::ReplicaInfo| match load_on(replica) {
             Some(load) if !load.error.is_empty() => Some(load.error.clone()),
-            _ => view.is_gone(replica.node()).then(|| format!("node {} is gone", replica.node)),
+            _ => is_lost(view, replica.node()).then(|| format!("node {} is gone", replica.node)),
         };
         let (serves, mut failures) =
             (view.serving(shard.id()).is_some(), Vec::from_iter(places(shard).filter_map(failure)));
@@ -137,6 +141,13 @@ fn outcome_of_loads(view: &ClusterView, id: InstanceId) -> Option<InstanceStep> 
         is_filled &= serves && places(shard).filter_map(load_on).all(|load| !load.error.is_empty());
     }
     is_filled.then_some(InstanceStep::Filled(true))
+}
+
+fn is_lost(view: &ClusterView, node: NodeId) -> bool {
+    let now = view.nodes.values().map(|it| it.last_reply).max().unwrap_or_default();
+    let is_long_silent =
+        view.nodes.get(&node).is_some_and(|it| it.last_reply + NODE_AWAITED_FOR < now);
+    view.is_gone(node) || is_long_silent && view.verdict(node).is_down()
 }
 
 #[cfg(test)]

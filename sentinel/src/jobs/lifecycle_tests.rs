@@ -1,7 +1,8 @@
 //! `default` has shard 1; the new instance has shard 2, on the same three nodes.
 
 use super::*;
-use crate::health::view::testing::{ms, three_nodes, topology_mut};
+use crate::health::verdict::Verdict;
+use crate::health::view::testing::{ms, three_nodes, topology_mut, verdict};
 use crate::metadata::LogRecord;
 use crate::metadata::backups::EndBackup;
 use crate::metadata::command::{CreateInstance, DeleteInstance, PlacedShard};
@@ -128,6 +129,21 @@ fn one_that_a_majority_cannot_load_is_deleted() {
     installation.hear(2, Some("damaged"));
     assert!(installation.step() && installation.shop().is_none());
     assert_eq!(installation.metadata.deleted()[0].not_restored, "damaged");
+}
+
+#[test]
+fn nodes_that_are_down_are_awaited_for_ten_minutes() {
+    let mut installation = Installation::loading();
+    for node in [2, 3] {
+        verdict(&mut installation.view, node, Verdict::ObjectivelyDown { hard: true });
+    }
+    for (seconds, is_given_up) in [(590, false), (610, true)] {
+        installation
+            .view
+            .heartbeat(ms(seconds * 1000), v1::HeartbeatReply { node: 1, ..Default::default() });
+        assert_eq!(installation.step(), is_given_up);
+    }
+    assert_eq!(installation.metadata.deleted()[0].not_restored, "node 3 is gone");
 }
 
 #[test]

@@ -83,8 +83,11 @@ impl Metadata {
             return Ok(Outcome::Unchanged);
         };
         if !command.after_backup || instance.restore.is_some() {
-            let id = instance.id();
-            return self.remove_instance(id, v1::DeletedInstance::default());
+            let not_restored =
+                instance.restore.as_ref().map_or_default(|_| "it was deleted meanwhile".to_owned());
+            let (id, record) =
+                (instance.id(), v1::DeletedInstance { not_restored, ..Default::default() });
+            return self.remove_instance(id, record);
         }
         if instance.deleting_from > 0 {
             return Ok(Outcome::Unchanged);

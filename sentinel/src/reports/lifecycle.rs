@@ -44,15 +44,30 @@ pub fn progress(status: &StatusReply, instance: &Instance) -> Option<String> {
         None if restore.takes_backup => format!("{source} is being backed up for it"),
         None => format!("the state of {source} is looked for in the store"),
         Some(origin) => {
-            format!("it loads {source}, as of {}: {} %", origin.name, percent(status, instance))
+            let silent = status.nodes.iter().filter(|node| node.health() != NodeHealth::Up);
+            let mut awaited =
+                silent.filter(|node| replicas(status, instance).any(|(_, on)| on == node.node));
+            let wait = awaited
+                .next()
+                .map_or_default(|node| format!("; node {} does not answer", node.node));
+            format!(
+                "it loads {source}, as of {}: {} %{wait}",
+                origin.name,
+                percent(status, instance)
+            )
         }
     })
 }
 
-/// Of all its replicas together.
-fn percent(status: &StatusReply, instance: &Instance) -> u64 {
+/// The shard and the node of each.
+fn replicas(status: &StatusReply, instance: &Instance) -> impl Iterator<Item = (u32, u64)> {
     let shards =
         status.topology.iter().flat_map(|it| &it.shards).filter(|it| it.instance == instance.id);
+    shards.flat_map(|shard| shard.replicas.iter().map(|it| (shard.id, it.node)))
+}
+
+/// Of all its replicas together.
+fn percent(status: &StatusReply, instance: &Instance) -> u64 {
     let of_replica = |shard: u32, node: u64| {
         let node =
             status.nodes.iter().find(|it| it.node == node && it.health() == NodeHealth::Up)?;
@@ -61,9 +76,8 @@ fn percent(status: &StatusReply, instance: &Instance) -> u64 {
         load.map(|it| (100 * it.done_bytes / it.total_bytes.max(1)).min(99))
             .or_else(|| is_open.then_some(100))
     };
-    let parts = shards.flat_map(|shard| {
-        shard.replicas.iter().map(|it| of_replica(shard.id, it.node).unwrap_or(0))
-    });
+    let parts =
+        replicas(status, instance).map(|(shard, node)| of_replica(shard, node).unwrap_or(0));
     let (sum, count) = parts.fold((0, 0), |(sum, count), part| (sum + part, count + 1));
     sum / count.max(1)
 }
@@ -97,12 +111,10 @@ pub fn jobs(status: &StatusReply) -> Vec<Job> {
         }
     }
     for DeletedInstance { name, uuid, kept_until_ms, not_restored, .. } in &status.deleted {
+        let mut text = format!("{name} is deleted");
         if not_restored.is_empty() {
-            let text = format!(
-                "{name} is deleted; its backups stay until {} UTC",
-                &date_and_time(*kept_until_ms)[..16]
-            );
-            add(deletion_id(uuid), State::Done, text);
+            text +=
+                &format!("; its backups stay until {} UTC", &date_and_time(*kept_until_ms)[..16]);
         } else {
             add(
                 filling_id(uuid),
@@ -110,6 +122,7 @@ pub fn jobs(status: &StatusReply) -> Vec<Job> {
                 format!("{name} cannot be filled: {not_restored}"),
             );
         }
+        add(deletion_id(uuid), State::Done, text);
     }
     jobs
 }

@@ -55,7 +55,9 @@ impl DataDisk {
         progress: &LoadProgress,
     ) -> anyhow::Result<Engine> {
         let folder = self.folder(what.shard());
+        let mut has_begun = false;
         let filled = self.watch_restore(what, || {
+            has_begun = true;
             // If the process ends now, the next one finds whose this is.
             self.note_owner(what.shard(), what.info.instance());
             let mut engine = self.backups.load_origin(restore, share, progress)?;
@@ -64,7 +66,8 @@ impl DataDisk {
             writer.finish(StoredState::ORIGIN)?;
             Ok(engine)
         });
-        if filled.is_err() {
+        // Otherwise the folder has the count of loads that have ended the process.
+        if filled.is_err() && has_begun {
             holdfast_memory::trim();
             checkpoint_files::remove_all(&folder)?;
         }

@@ -16,6 +16,8 @@ use tonic::Code;
 const LOOK_EVERY: Duration = Duration::from_millis(25);
 /// After a node has not answered.
 const ASK_AGAIN_AFTER: Duration = Duration::from_secs(1);
+/// Before a state counts as missing.
+const NODES_ASKED: u32 = 3;
 /// Between two looks for backups that have had their time.
 const PRUNE_EVERY: Duration = Duration::from_secs(60);
 
@@ -39,7 +41,11 @@ impl Job for Lifecycle {
             Some(Step::FindOrigin(restore)) => {
                 let Some(step) = self.find_origin(sentinel, &group.topology, restore).await else {
                     self.failures += 1;
-                    return Next::After(ASK_AGAIN_AFTER);
+                    return Next::After(if self.failures < NODES_ASKED {
+                        LOOK_EVERY
+                    } else {
+                        ASK_AGAIN_AFTER
+                    });
                 };
                 propose(sentinel, advance(own, step)).await;
             }
@@ -49,7 +55,7 @@ impl Job for Lifecycle {
 }
 
 impl Lifecycle {
-    /// `None`: no node has answered.
+    /// `None`: another node is to be asked.
     async fn find_origin(
         &self,
         sentinel: &Sentinel,
@@ -60,7 +66,11 @@ impl Lifecycle {
         let rules = placement::text_in(view).unwrap_or_default().to_owned();
         match sentinel.orders.find_origin(&node, restore, rules).await {
             Ok(origin) => Some(InstanceStep::Origin(origin)),
-            Err(status) if status.code() == Code::FailedPrecondition => {
+            // One node may lack the store or its key.
+            Err(status)
+                if status.code() == Code::FailedPrecondition
+                    && self.failures + 1 >= NODES_ASKED =>
+            {
                 Some(InstanceStep::NotFilled(status.message().to_owned()))
             }
             Err(_) => None,
