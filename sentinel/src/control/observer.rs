@@ -242,9 +242,24 @@ impl Observer {
     }
 
     pub fn step(&mut self, now: Now, input: Input, out: &mut Vec<Effect>) {
-        let mut news = Vec::new();
+        self.step_all(now, [input], out);
+    }
+
+    /// Looks at every shard once for all of them.
+    pub fn step_all(&mut self, now: Now, inputs: impl IntoIterator<Item = Input>, out: &mut Vec<Effect>) {
+        let (mut news, mut is_due) = (Vec::new(), false);
+        for input in inputs {
+            is_due |= !matches!(input, Input::Proxy(_));
+            self.take(now, input, &mut news, out);
+        }
+        if is_due {
+            self.act(now, news, out);
+        }
+    }
+
+    fn take(&mut self, now: Now, input: Input, news: &mut Vec<policy::Input>, out: &mut Vec<Effect>) {
         match input {
-            Input::Seen(seen) => self.see(now.monotonic, seen, &mut news, out),
+            Input::Seen(seen) => self.see(now.monotonic, seen, news, out),
             Input::Group(published) => self.follow(now.monotonic, &published, out),
             Input::Opinion(opinion) => {
                 let sender = SentinelId(opinion.sentinel);
@@ -270,7 +285,7 @@ impl Observer {
             input => {
                 let Some((_, leader)) = &mut self.leader else { return refuse(input, out) };
                 match input {
-                    Input::Proxy(proxy) => return leader.hear_proxy(now.monotonic, proxy),
+                    Input::Proxy(proxy) => leader.hear_proxy(now.monotonic, proxy),
                     Input::Amnesia(report) => {
                         leader.amnesia(now.monotonic, &self.view, report, out)
                     }
@@ -284,6 +299,9 @@ impl Observer {
                 }
             }
         }
+    }
+
+    fn act(&mut self, now: Now, mut news: Vec<policy::Input>, out: &mut Vec<Effect>) {
         let ObserverConfig { own, link_patience, .. } = self.config;
         for (id, node) in &mut self.view.nodes {
             node.verdict = match self.opinions.judge(now.monotonic, *id, node.incarnation) {

@@ -35,7 +35,7 @@ pub enum Input {
     Wake,
     /// A process was replaced by a new one: what it led is gone.
     Restarted(Restarted),
-    /// For the running election of this shard.
+    /// For the running election of this shard. Nothing else is looked at before the next [`Input::Wake`].
     Election { shard: ShardId, input: election::Input },
 }
 
@@ -105,7 +105,7 @@ impl Policy {
         match input {
             Input::Wake => {}
             Input::Restarted(restarted) => self.restarted(now, view, restarted, out),
-            Input::Election { shard, input } => self.run(now, view, shard, input, out),
+            Input::Election { shard, input } => return self.run(now, view, shard, input, out),
         }
         self.record_health(now, view, out);
         // Shards may have been removed.

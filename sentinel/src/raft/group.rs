@@ -188,6 +188,8 @@ pub struct Group<T> {
     installing: Option<(LogIndex, Metadata)>,
     /// By the index of their entry, with its term.
     waiting: BTreeMap<LogIndex, (Term, T)>,
+    /// A copy of the metadata with those entries applied.
+    rehearsal: Option<Metadata>,
     answers: Vec<(T, ProposeResult)>,
     role: Role,
     due: Vec<Due>,
@@ -225,6 +227,7 @@ impl<T> Group<T> {
             log_bytes: 0,
             installing: None,
             waiting: BTreeMap::new(),
+            rehearsal: None,
             answers: Vec::new(),
             role: Role::default(),
             due: Vec::new(),
@@ -339,18 +342,20 @@ impl<T> Group<T> {
             let error = if self.state.leads { rejection.into() } else { ProposeError::NotLeader };
             return self.answers.push((asker, Err(error)));
         }
-        match self.replica.propose(now.monotonic, data) {
-            Ok((term, index)) => drop(self.waiting.insert(index, (term, asker))),
-            Err(RaftProposeError::Busy) => self.answers.push((asker, Err(ProposeError::Busy))),
-            Err(_) => self.answers.push((asker, Err(ProposeError::NotLeader))),
-        }
+        let error = match self.replica.propose(now.monotonic, data) {
+            Ok((term, index)) => return drop(self.waiting.insert(index, (term, asker))),
+            Err(RaftProposeError::Busy) => ProposeError::Busy,
+            Err(_) => ProposeError::NotLeader,
+        };
+        self.rehearsal = None;
+        self.answers.push((asker, Err(error)));
     }
 
     /// Tries a change on a copy. One that ends whoever applies it, by a bug, so ends this process alone: once it is
     /// in the log it would end every sentinel, at each start. The outcome may be another one when it is its turn.
-    fn rehearse(&self, record: &LogRecord, data: &[u8]) -> Result<Outcome, Rejection> {
+    fn rehearse(&mut self, record: &LogRecord, data: &[u8]) -> Result<Outcome, Rejection> {
         faults::strike(data, || true);
-        Metadata::clone(&self.state.metadata).apply(record)
+        self.rehearsal.get_or_insert_with(|| Metadata::clone(&self.state.metadata)).apply(record)
     }
 
     /// Ends leadership, as before the process ends, so that the others need no election timeout. False
@@ -382,6 +387,9 @@ impl<T> Group<T> {
             self.take(now.monotonic, &mut outputs, out);
         }
         self.outputs = outputs;
+        if self.waiting.is_empty() || !self.state.leads {
+            self.rehearsal = None;
+        }
         if self.describe() {
             out.push(Effect::Publish(self.state.clone()));
         }

@@ -62,6 +62,8 @@ pub(crate) struct Sentinel {
     /// Held during a drill, which takes much of a node's memory.
     pub(crate) drilling: tokio::sync::Mutex<()>,
     observer: Mutex<Observer>,
+    /// See [`Self::step_soon`].
+    queued: Mutex<Vec<Input>>,
     operators: Mutex<BTreeMap<u64, Waiting>>,
     last_ticket: AtomicU64,
     counters: Mutex<Counters>,
@@ -93,6 +95,7 @@ impl Sentinel {
             drilling: Default::default(),
             reminder: Reminder::default(),
             is_behind: watch::Sender::new(false),
+            queued: Mutex::default(),
             operators: Mutex::default(),
             last_ticket: AtomicU64::new(0),
             counters: Mutex::default(),
@@ -107,11 +110,23 @@ impl Sentinel {
         lock(&self.counters)
     }
 
+    /// The same as [`Self::step`], together with what other tasks bring just now: a node's death makes hundreds of inputs.
+    pub(crate) async fn step_soon(self: &Arc<Self>, inputs: impl IntoIterator<Item = Input>) {
+        lock(&self.queued).extend(inputs);
+        tokio::task::yield_now().await;
+        self.step_after_queued(None);
+    }
+
     /// Tells the core something and carries out what it wants.
     pub(crate) fn step(self: &Arc<Self>, input: Input) {
+        self.step_after_queued(Some(input));
+    }
+
+    fn step_after_queued(self: &Arc<Self>, input: Option<Input>) {
         let mut effects = Vec::new();
         let mut observer = self.observer();
-        observer.step(self.sight.now(), input, &mut effects);
+        let queued = std::mem::take(&mut *lock(&self.queued));
+        observer.step_all(self.sight.now(), queued.into_iter().chain(input), &mut effects);
         let is_behind = observer.is_behind();
         self.is_behind.send_if_modified(|was| std::mem::replace(was, is_behind) != is_behind);
         drop(observer);
@@ -180,7 +195,7 @@ impl Sentinel {
             if !matches!(order.order, v1::order_request::Order::MoveSlots(_)) {
                 tracing::debug!(?order, ?reply, "request answered");
             }
-            sentinel.step(Input::Answered(order, reply.ok().map(Box::new)));
+            sentinel.step_soon([Input::Answered(order, reply.ok().map(Box::new))]).await;
         });
     }
 

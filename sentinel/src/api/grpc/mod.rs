@@ -1,6 +1,7 @@
 //! The `Sentinel` gRPC service. Any member serves the topology and the history; everything that
 //! changes or judges goes to the leader, whose address a follower puts into its refusal.
 
+mod feed;
 mod instances;
 pub(crate) mod roles;
 mod statuses;
@@ -19,8 +20,8 @@ use holdfast_proto::ids::{InstanceId, NodeId, ProxyId, RaftId, SentinelId, Shard
 use holdfast_proto::sentinel_client::LEADER_HINT;
 use holdfast_proto::v1;
 use holdfast_proto::v1::sentinel_server::Sentinel as Api;
-use tokio::sync::{mpsc, watch};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep};
 use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
@@ -36,7 +37,7 @@ use crate::metadata::command::{
 };
 use crate::metadata::resharding::ReshardStep;
 use crate::metadata::{Command, Outcome, Rejection};
-use crate::raft::group::{ProposeError, Published};
+use crate::raft::group::ProposeError;
 use crate::reports;
 use crate::schedule::dry_run;
 use crate::schedule::plans::Wanted;
@@ -62,9 +63,6 @@ const SUCCESSION_MAX: Duration = Duration::from_millis(800);
 
 /// A sentinel that starts finds the others within this time.
 const LOOK_AROUND: Duration = Duration::from_secs(2);
-
-/// Longer than an election of the sentinels.
-const LEADERLESS_MAX: Duration = Duration::from_secs(5);
 
 pub(crate) struct Service {
     sentinel: Arc<Sentinel>,
@@ -376,7 +374,7 @@ impl Api for Service {
         let request = request.into_inner();
         self.check_cluster(&request.secret, &request.cluster_id)?;
         let (to, stream) = mpsc::channel(1);
-        let feed = feed(self.sentinel.group.watch(), request.from_version, shown, to);
+        let feed = feed::run(self.sentinel.group.watch(), request.from_version, shown, to);
         let mut is_behind = self.sentinel.is_behind.subscribe();
         // When the stream ends, its watcher goes to the next sentinel.
         tokio::spawn(async move {
@@ -439,8 +437,8 @@ impl Api for Service {
         let v1::ReportPrimaryRequest { shard, term, node, .. } = request;
         tracing::info!(shard, term, node, "primary reported");
         // Whether the former one was lost or has handed over is told by how lately it was heard.
-        self.sentinel.step(Input::Seen(self.sentinel.sight.take(clock::monotonic())));
-        self.sentinel.step(Input::Primary { shard: ShardId(request.shard), primary });
+        let seen = Input::Seen(self.sentinel.sight.take(clock::monotonic()));
+        self.sentinel.step_soon([seen, Input::Primary { shard: ShardId(shard), primary }]).await;
         Ok(Response::new(v1::ReportPrimaryReply {}))
     }
 
@@ -913,41 +911,6 @@ impl Api for Service {
         let own = self.sentinel.observer().opinion().clone();
         let tls = certificates::own(&self.sentinel.orders.mtls);
         Ok(Response::new(v1::SentinelOpinion { tls, unix_us: clock::wall_us(), ..own }))
-    }
-}
-
-/// Sends each topology newer than `sent`; a slow watcher skips some, they do not queue. Ends when
-/// this sentinel has known no leader for a while: another one may be on the better side of a
-/// partition.
-async fn feed(
-    mut published: watch::Receiver<Published>,
-    mut sent: u64,
-    shown: impl Fn(v1::Topology) -> Option<v1::Topology>,
-    to: mpsc::Sender<Result<v1::Topology, Status>>,
-) {
-    let mut leaderless_since = None;
-    loop {
-        if published.borrow_and_update().topology.version > sent {
-            let Ok(room) = to.reserve().await else { return };
-            let topology = Arc::clone(&published.borrow_and_update().topology);
-            sent = topology.version;
-            let Some(topology) = shown((*topology).clone()) else { return };
-            room.send(Ok(topology));
-        }
-        leaderless_since = match published.borrow().leader {
-            Some(_) => None,
-            None => leaderless_since.or_else(|| Some(Instant::now())),
-        };
-        let patience = leaderless_since.map(|since| since + LEADERLESS_MAX);
-        tokio::select! {
-            changed = published.changed() => if changed.is_err() { return },
-            () = to.closed() => return,
-            () = sleep_until(patience.unwrap_or_else(Instant::now)), if patience.is_some() => {
-                // Without room the watcher is stuck; dropping the sender ends the stream as well.
-                let _ = to.try_send(Err(Status::unavailable("this sentinel knows no leader")));
-                return;
-            }
-        }
     }
 }
 

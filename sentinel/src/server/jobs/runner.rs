@@ -4,7 +4,6 @@
 
 use crate::raft::group::Published;
 use crate::server::instance::Instance;
-use holdfast_proto::ids::InstanceId;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -32,58 +31,34 @@ pub(super) enum Next {
     OnChange,
 }
 
-pub(super) fn spawn<J: Job>(instance: &Arc<Instance>, tasks: &mut JoinSet<Option<()>>) {
-    let view = |instance: &Arc<Instance>, _| instance.published();
-    tasks.spawn(run::<J, _>(
-        Arc::clone(instance),
-        instance.id,
-        instance.sentinel.group.watch(),
-        view,
-    ));
+/// The term in which this sentinel leads. It is sent again whenever the instance's settings, users or backups change.
+pub(super) type Leadership = watch::Receiver<Option<u64>>;
+
+pub(super) fn spawn<J: Job>(instance: &Arc<Instance>, leadership: &Leadership, tasks: &mut JoinSet<Option<()>>) {
+    tasks.spawn(run::<J, _>(Arc::clone(instance), leadership.clone(), |it| it.published()));
 }
 
-/// Returns when the metadata group's thread has ended. `view` gives the job's part of what is published.
-async fn run<J: Job<C>, C>(
-    context: C,
-    id: InstanceId,
-    mut published: watch::Receiver<Published>,
-    view: fn(&C, Published) -> Published,
-) -> Option<()> {
+/// Returns when nobody tells of the leadership any more. `view` gives the job's part of what is published.
+async fn run<J: Job<C>, C>(context: C, mut leadership: Leadership, view: fn(&C) -> Published) -> Option<()> {
     let mut job = J::default();
     loop {
-        let term = published.wait_for(|group| group.leads).await.ok()?.term;
-        let has_ended = |group: &Published| !group.leads || group.term != term;
-        loop {
-            let group = published.borrow_and_update().clone();
-            if has_ended(&group) {
-                break job.end(&context);
-            }
-            let seen = Arc::clone(&group.metadata);
-            let has_news =
-                |group: &Published| has_ended(group) || group.metadata.has_news_for(id, &seen);
-            let group = view(&context, group);
-            match job.step(&context, &group).await {
+        let term = *leadership.wait_for(Option::is_some).await.ok()?;
+        while *leadership.borrow_and_update() == term {
+            let next = job.step(&context, &view(&context)).await;
+            match next {
                 Next::After(pause) => tokio::select! {
-                    ended = published.wait_for(has_ended) => drop(ended.ok()?),
+                    ended = leadership.wait_for(|now| *now != term) => drop(ended.ok()?),
                     () = sleep(pause) => {}
                 },
                 Next::Within(pause) => tokio::select! {
-                    changed = next_with(&mut published, has_news) => changed?,
+                    changed = leadership.changed() => changed.ok()?,
                     () = sleep(pause) => {}
                 },
-                Next::OnChange => next_with(&mut published, has_news).await?,
+                Next::OnChange => leadership.changed().await.ok()?,
             }
         }
+        job.end(&context);
     }
-}
-
-/// Waits for a change after which this holds.
-async fn next_with(
-    published: &mut watch::Receiver<Published>,
-    holds: impl Fn(&Published) -> bool,
-) -> Option<()> {
-    published.changed().await.ok()?;
-    published.wait_for(holds).await.ok().map(drop)
 }
 
 #[cfg(test)]
@@ -91,41 +66,41 @@ mod tests {
     use super::*;
     use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
-    /// Tells the term and number of each step, and 0 steps at its end. After the second step it pauses for an hour.
+    /// Tells the number of each step, and 0 at its end. After the second step it pauses for an hour.
     #[derive(Default)]
-    struct Counter(u64, u32);
+    struct Counter(u32);
 
-    impl Job<UnboundedSender<(u64, u32)>> for Counter {
-        async fn step(&mut self, told: &UnboundedSender<(u64, u32)>, group: &Published) -> Next {
-            *self = Self(group.term, self.1 + 1);
-            told.send((self.0, self.1)).unwrap();
-            if self.1 == 1 { Next::OnChange } else { Next::After(Duration::from_hours(1)) }
+    impl Job<UnboundedSender<u32>> for Counter {
+        async fn step(&mut self, told: &UnboundedSender<u32>, _: &Published) -> Next {
+            self.0 += 1;
+            told.send(self.0).unwrap();
+            if self.0 == 1 { Next::OnChange } else { Next::After(Duration::from_hours(1)) }
         }
 
-        fn end(&mut self, told: &UnboundedSender<(u64, u32)>) {
-            told.send((std::mem::take(self).0, 0)).unwrap();
+        fn end(&mut self, told: &UnboundedSender<u32>) {
+            self.0 = 0;
+            told.send(0).unwrap();
         }
     }
 
     #[tokio::test]
     async fn a_job_runs_while_this_sentinel_leads_and_begins_anew_in_each_term() {
-        let (published, receiver) = watch::channel(Published::default());
+        let (leadership, receiver) = watch::channel(None);
         let (told, mut steps) = unbounded_channel();
-        let runner =
-            tokio::spawn(run::<Counter, _>(told, InstanceId::DEFAULT, receiver, |_, group| group));
-        for (term, leads, expected) in [
-            (1, false, &[][..]),
-            (2, true, &[(2, 1)]),
-            (2, true, &[(2, 2)]),
-            (2, true, &[]),
-            (3, true, &[(2, 0), (3, 1)]),
-            (3, false, &[(3, 0)]),
+        let runner = tokio::spawn(run::<Counter, _>(told, receiver, |_| Published::default()));
+        for (term, expected) in [
+            (None, &[][..]),
+            (Some(2), &[1]),
+            (Some(2), &[2]),
+            (Some(2), &[]),
+            (Some(3), &[0, 1]),
+            (None, &[0]),
         ] {
-            published.send_modify(|group| (group.term, group.leads) = (term, leads));
+            leadership.send_replace(term);
             tokio::task::yield_now().await;
             assert_eq!(std::iter::from_fn(|| steps.try_recv().ok()).collect::<Vec<_>>(), expected);
         }
-        drop(published);
+        drop(leadership);
         runner.await.unwrap();
     }
 }
