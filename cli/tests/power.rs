@@ -98,6 +98,46 @@ async fn with_every_write_synced_a_power_cut_costs_nothing() {
 }
 
 #[tokio::test]
+async fn each_instance_survives_a_power_cut_by_its_own_mode() {
+    use crate::instances::{create, open, reply};
+    for usual in ["none", "aof-always"] {
+        let (folder, options) = (tempfile::tempdir().unwrap(), options(usual));
+        let cluster = boot(folder.path(), &options, "0").await;
+        crate::resharding::order(&cluster, "resize --memory 32mb").await;
+        let mut instances = Vec::new();
+        for (line, keys) in [
+            ("cache --persistence none", "0"),
+            ("books --persistence aof-always", "50"),
+            ("raised --persistence rdb", "50"),
+        ] {
+            instances.push((create(&cluster, &format!("{line} --memory 16mb")).await, keys));
+        }
+        for (uri, _) in &instances {
+            let mut client = open(&cluster, uri).await;
+            for key in 0..50 {
+                assert_eq!(reply(&mut client, &format!("SET {key} 1")).await, "OK");
+            }
+        }
+        crate::resharding::order(&cluster, "--instance raised plan set --persistence aof-always")
+            .await;
+        cluster.kill_all();
+        let cluster = boot(folder.path(), &options, "1").await;
+        for (uri, keys) in &instances {
+            assert_eq!(
+                reply(&mut open(&cluster, uri).await, "DBSIZE").await,
+                *keys,
+                "{uri} beside {usual}"
+            );
+        }
+        let events = clusters::run(&cluster.folder, &["--instance", "books", "events"]).await;
+        assert!(
+            events.status.success()
+                && !String::from_utf8_lossy(&events.stdout).contains("shard-recovered")
+        );
+    }
+}
+
+#[tokio::test]
 async fn a_cache_whose_volumes_have_failed_is_recovered_and_not_emptied() {
     let folder = tempfile::tempdir().unwrap();
     let options = options("none");

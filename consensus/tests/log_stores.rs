@@ -10,8 +10,9 @@ use bytes::Bytes;
 use holdfast_consensus::log::LogError;
 use holdfast_consensus::log::engine::{RaftEngineOptions, RaftEngineStore};
 use holdfast_consensus::log::memory::MemoryStore;
+use holdfast_consensus::log::policy::SyncPolicy;
 use holdfast_consensus::log::side_record::{Decision, SideRecord, SyncedTo};
-use holdfast_consensus::log::writer::{LogWriter, LogWriterConfig, SyncPolicy};
+use holdfast_consensus::log::writer::{LogWriter, LogWriterConfig};
 use holdfast_consensus::{
     CheckpointMeta, Entry, HardState, LogReader, LogStore, LogWrite, Recovery, StoredState,
 };

@@ -4,7 +4,6 @@
 
 use crate::shared::loops::LOOPS_MAX;
 use holdfast_backup::StoreConfig;
-use holdfast_consensus::log::writer::SyncPolicy;
 use holdfast_platform::config_file::{self, ConfigError, ConfigFile, Hex, Wrong};
 use holdfast_platform::mtls::MtlsConfig;
 use holdfast_proto::v1;
@@ -124,16 +123,6 @@ fn is_name(text: &str) -> bool {
     text.len() <= 63
         && text.starts_with(|c: char| c.is_ascii_alphabetic())
         && text.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c))
-}
-
-/// When the log is synced in a persistence mode.
-pub(crate) fn sync_policy(mode: v1::PersistenceMode) -> SyncPolicy {
-    use v1::PersistenceMode as Mode;
-    match mode {
-        Mode::None | Mode::Rdb => SyncPolicy::Os,
-        Mode::AofAlways => SyncPolicy::Always,
-        Mode::AofEverysec | Mode::Unspecified => SyncPolicy::EverySecond,
-    }
 }
 
 #[cfg(test)]

@@ -217,6 +217,8 @@ impl v1::StatusReply {
         let of_node = |node: &v1::NodeStatus| v1::NodeStatus {
             replicas: node.replicas.iter().filter(|it| is_own(it.shard)).cloned().collect(),
             missed_by: node.missed_by.clone(),
+            persistence: *node.other_persistence.get(&id.0).unwrap_or(&node.persistence),
+            other_persistence: Default::default(),
             loads: node.loads.iter().filter(|it| is_own(it.shard)).cloned().collect(),
             ..*node
         };

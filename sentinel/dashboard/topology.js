@@ -1,6 +1,6 @@
 // What runs where: zones, their nodes, and on each node its replicas of shards.
 import { html } from '/preact.js';
-import { INSTANCE, call, may, mayAll } from '/data.js';
+import { call, may, mayAll } from '/data.js';
 import { Badge, Meter, Rows, Section, ask, bytes, number, orForce, rehearse, span } from '/parts.js';
 
 const SILENT_MS = 5000;
@@ -74,9 +74,8 @@ function Plan({ cluster }) {
       { name: 'replicas', label: 'Replicas of each shard', options: [['', `As the plan has it, or as it is (${replicas})`], ...choices(1, 2, 3, 5)], help: 'The primary is one of them.' },
       { name: 'memory', label: 'Memory for data', required: false, help: 'Such as 512mb or 8gb. Empty: as the plan has it, or as it is.' },
       { name: 'count', label: 'Databases', type: 'number', min: 1, required: false, help: 'Empty: likewise.' },
-      // All instances have that of `default`.
-      INSTANCE === 'default' && !cluster.me.limited && { name: 'persistence', label: 'Persistence', value: persistence, options: choices('none', 'rdb', 'aof-everysec', 'aof-always') },
-    ].filter(Boolean),
+      { name: 'persistence', label: 'Persistence', value: persistence, options: choices('none', 'rdb', 'aof-everysec', 'aof-always') },
+    ],
     action: 'Preview',
     run: ({ name, replicas, memory, count, persistence }) => rehearse(cluster, 'Change the plan', 'POST', 'plan', { name, replicas: Number(replicas), databases: Math.min(Number(count), 2 ** 32 - 1), memory: memory.trim() || null, persistence }),
   });

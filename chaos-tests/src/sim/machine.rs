@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use holdfast_consensus::LogWrite;
 use holdfast_consensus::log::memory::MemoryStore;
+use holdfast_consensus::log::policy::SyncPolicy;
 use holdfast_consensus::log::side_record::{SideRecord, SyncedTo};
-use holdfast_consensus::log::writer::{SharedSideRecord, SyncPolicy};
+use holdfast_consensus::log::writer::SharedSideRecord;
 use holdfast_consensus::log::{LogError, LogStore};
 use holdfast_node::sim::{Part, Room, SimCheckpoints, SimNode};
 use holdfast_platform::faults;

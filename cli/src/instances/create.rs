@@ -14,7 +14,7 @@ use anyhow::{Context, anyhow, ensure};
 use holdfast_platform::random;
 use holdfast_proto::instance::check_name;
 use holdfast_proto::sentinel_client::ClientError;
-use holdfast_proto::v1::CreateInstanceRequest;
+use holdfast_proto::v1::{CreateInstanceRequest, PersistenceMode};
 use holdfast_sentinel::input;
 use holdfast_sentinel::reports::lifecycle;
 use holdfast_sentinel::schedule::plans::{Named, memory_text};
@@ -43,6 +43,9 @@ pub(crate) struct CreateArgs {
     /// Replicas of each shard: 1, 2, 3 or 5 [default: the plan's, else as many as `default` has].
     #[arg(long, value_parser = plan::count)]
     replicas: Option<u32>,
+    /// none, rdb, aof-everysec or aof-always [default: that of `default`].
+    #[arg(long, value_name = "MODE", value_parser = plan::mode)]
+    persistence: Option<PersistenceMode>,
     /// A port of its own on each proxy, for clients that can send only a password. Its URI then has this port.
     #[arg(long, value_parser = clap::value_parser!(u16).range(1024..))]
     port: Option<u16>,
@@ -110,6 +113,7 @@ impl CreateArgs {
             memory_bytes: self.memory.unwrap_or(0),
             shards: self.shards.unwrap_or(0),
             replicas: self.replicas.unwrap_or(0),
+            persistence: self.persistence.map_or(0, Into::into),
             port: self.port.map_or(0, u32::from),
             from: self.from.clone().unwrap_or_default(),
             backup: self.backup.clone().unwrap_or_default(),

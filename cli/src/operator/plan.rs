@@ -81,10 +81,9 @@ pub(crate) fn count(text: &str) -> Result<u32, String> {
     count.ok_or_else(|| "give a whole number of at least 1".to_owned())
 }
 
-fn mode(text: &str) -> Result<PersistenceMode, String> {
-    use PersistenceMode::{AofAlways, AofEverysec, None, Rdb};
-    let found = [None, Rdb, AofEverysec, AofAlways].into_iter().find(|m| mode_name(*m) == text);
-    found.ok_or_else(|| "it is none, rdb, aof-everysec or aof-always".to_owned())
+pub(crate) fn mode(text: &str) -> Result<PersistenceMode, String> {
+    let named = holdfast_sentinel::input::persistence(text).ok().filter(|_| !text.is_empty());
+    named.ok_or_else(|| "it is none, rdb, aof-everysec or aof-always".to_owned())
 }
 
 pub(crate) async fn run(args: &PlanArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {

@@ -90,7 +90,7 @@ pub fn stored_replicas(store: &mut dyn LogStore) -> Result<BTreeMap<ShardId, Raf
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::log::writer::SyncPolicy;
+    use crate::log::policy::SyncPolicy;
     use crate::state::{CheckpointMeta, Entry};
     use crate::{LogWrite, log::readable_part};
     use holdfast_proto::ids::{LogIndex, Term};

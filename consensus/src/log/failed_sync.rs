@@ -70,8 +70,8 @@ pub(super) fn write_anew(mut files: Vec<PathBuf>) -> io::Result<()> {
 mod tests {
     use super::*;
     use crate::log::engine::{RaftEngineOptions, RaftEngineStore};
+    use crate::log::policy::SyncPolicy;
     use crate::log::side_record::{Decision, SideRecord};
-    use crate::log::writer::SyncPolicy;
     use crate::log::{LogStore, LogWrite};
     use holdfast_proto::ids::{RaftId, ShardId};
     use std::os::unix::fs::MetadataExt as _;

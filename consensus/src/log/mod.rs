@@ -19,6 +19,7 @@ mod files;
 pub mod index;
 pub mod memory;
 mod open_files;
+pub mod policy;
 pub mod side_record;
 pub mod votes;
 pub mod writer;

@@ -2,22 +2,22 @@
 //! acknowledged?
 //!
 //! A small file beside the log records the boot id of the machine, whether the process ended
-//! cleanly, the sync policy, and for each group the last entry known to be synced. A replica that
+//! cleanly, the sync policies, and for each group the last entry known to be synced. A replica that
 //! may have lost something must not vote: it could vote a leader in that lacks an acknowledged entry.
 //! One that only lost the unsynced end of its log to a power cut is held: the group may go on from it if
 //! a majority is (see [`crate::recovery`]). One that lost more never runs again. (A log store that
 //! cuts a damaged tail does so without a word, so a shorter log than recorded is found here.)
 //! Entries are recorded once a second; terms and votes at once, in [`super::votes`].
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use holdfast_proto::ids::{LogIndex, RaftId, ShardId, Term};
 use serde::{Deserialize, Serialize};
 
+use super::policy::{SyncPolicies, SyncPolicy};
 use super::votes::{Noting, Vote, Votes};
-use super::writer::SyncPolicy;
 use super::{LogError, LogStore, LogWrite, failed_sync};
 use crate::state::StoredState;
 use holdfast_platform::{durable, mounts, power};
@@ -53,6 +53,9 @@ struct Record {
     clean: bool,
     /// Entries were acknowledged before they were synced.
     unsynced_acks: bool,
+    /// The groups of which the opposite is true.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    exceptions: BTreeSet<u32>,
     groups: BTreeMap<u32, GroupRecord>,
 }
 
@@ -83,18 +86,18 @@ pub struct SideRecord {
 }
 
 impl SideRecord {
-    /// Reads the record of `dir` and notes that a process runs under `policy` from now on. `boot_id` is
+    /// Reads the record of `dir` and notes that a process runs under `policies` from now on. `boot_id` is
     /// [`boot_id`], `log` what the record is about.
     pub fn open(
         dir: &Path,
         boot_id: &str,
-        policy: SyncPolicy,
+        policies: impl Into<SyncPolicies>,
         log: &mut dyn LogStore,
     ) -> Result<Self, LogError> {
         fs::create_dir_all(dir)?;
         let mut side = Self::read(dir)?;
         side.votes = Votes::open(dir)?;
-        side.begin(boot_id, policy, log)?;
+        side.begin(boot_id, policies, log)?;
         if failed_sync::is_noted(dir)? {
             failed_sync::forget(dir)?;
         }
@@ -108,10 +111,6 @@ impl SideRecord {
         let cut = Self::read(dir).ok().filter(|side| side.has_lost_unsynced(boot_id));
         let groups = cut.into_iter().flat_map(|side| side.record.groups);
         groups.map(|(shard, group)| (ShardId(shard), LogIndex(group.index))).collect()
-    }
-
-    fn is_cut(&self, boot_id: &str) -> bool {
-        self.record.unsynced_acks && self.has_lost_unsynced(boot_id)
     }
 
     fn has_lost_unsynced(&self, boot_id: &str) -> bool {
@@ -156,7 +155,7 @@ impl SideRecord {
     pub fn begin(
         &mut self,
         boot_id: &str,
-        policy: SyncPolicy,
+        policies: impl Into<SyncPolicies>,
         log: &mut dyn LogStore,
     ) -> Result<(), LogError> {
         // The last process may have ended between a write and its sync. This one goes by all that it finds: it records the
@@ -165,11 +164,12 @@ impl SideRecord {
             Some(mut syncer) => syncer.sync()?,
             None => log.write(&[], true)?,
         }
-        let is_cut = self.is_cut(boot_id);
+        let has_lost_unsynced = self.has_lost_unsynced(boot_id);
         let record = &mut self.record;
-        self.cut_within_boot = is_cut && record.boot_id == boot_id;
-        if is_cut {
-            for (shard, group) in &mut record.groups {
+        let had_unsynced_acks = record.unsynced_acks || !record.exceptions.is_empty();
+        self.cut_within_boot = has_lost_unsynced && had_unsynced_acks && record.boot_id == boot_id;
+        for (shard, group) in &mut record.groups {
+            if has_lost_unsynced && record.unsynced_acks != record.exceptions.contains(shard) {
                 let stored = log.load(ShardId(*shard))?;
                 // A log that goes on under a new id is recorded under that only when its end is recorded next.
                 if let Some(renamed) = stored.as_ref().filter(|it| it.raft_id.0 > group.raft_id) {
@@ -189,8 +189,7 @@ impl SideRecord {
         }
         boot_id.clone_into(&mut record.boot_id);
         record.clean = false;
-        record.unsynced_acks = policy != SyncPolicy::Always;
-        self.save()
+        self.follow(&policies.into())
     }
 
     /// Whether this process has found its logs cut though the machine has run on. Nothing may be missing then: a volume can be
@@ -199,9 +198,13 @@ impl SideRecord {
         self.cut_within_boot
     }
 
-    /// The process goes by another policy from now on.
-    pub fn follow(&mut self, policy: SyncPolicy) -> Result<(), LogError> {
-        self.record.unsynced_acks = policy != SyncPolicy::Always;
+    /// The process goes by other policies from now on.
+    pub fn follow(&mut self, policies: &SyncPolicies) -> Result<(), LogError> {
+        let usually_syncs = policies.usual == SyncPolicy::Always;
+        let others =
+            policies.exceptions.keys().filter(|shard| policies.syncs(**shard) != usually_syncs);
+        self.record.unsynced_acks = !usually_syncs;
+        self.record.exceptions = others.map(|shard| shard.0).collect();
         self.save()
     }
 
@@ -462,6 +465,23 @@ mod tests {
         side.update(&synced(12, 3)).unwrap();
         side.condemn(SHARD, RaftId(7)).unwrap();
         assert_matches!(decide(&side), Decision::Amnesiac(_), "the leader knew");
+    }
+
+    #[test]
+    fn a_replica_is_held_by_its_own_policy_and_not_by_those_of_others() {
+        use SyncPolicy::{Always, EverySecond, Os};
+        for (usual, own, decision) in [
+            (Always, Os, Decision::Cut(0)),
+            (EverySecond, Os, Decision::Cut(0)),
+            (Os, Always, Decision::Run),
+        ] {
+            let (dir, log) = (tempfile::tempdir().unwrap(), MemoryStore::new());
+            let mut side = open(dir.path(), "a", usual, &log);
+            side.follow(&SyncPolicies { usual, exceptions: [(SHARD, own)].into() }).unwrap();
+            side.update(&synced(10, 3)).unwrap();
+            let side = open(dir.path(), "b", usual, &log);
+            assert_eq!(side.decide(SHARD, RaftId(7), Some(&stored(12, 3))), decision);
+        }
     }
 
     /// An operator lets the shard go on from this replica alone, under another id.

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
@@ -15,10 +15,12 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender};
 use holdfast_proto::ids::{LogIndex, RaftId, ShardId, Term};
 
+use super::policy::{SyncPolicies, SyncPolicy};
 use super::side_record::{Decision, SideRecord, SyncedTo};
 use super::{LogError, LogReader, LogStore, LogSyncer, LogWrite, Purger};
 use crate::state::StoredState;
 use holdfast_platform::durable;
+use holdfast_platform::sync::lock;
 
 /// Payload gathered for one write; more waits for the next.
 const GATHER_BYTES_MAX: usize = 8 << 20;
@@ -35,31 +37,18 @@ pub(super) const NOW_BYTES_MAX: usize = 256 << 10;
 /// A write that took longer has waited for the disk; the next ones are the thread's, until one is quick again.
 const SLOW: Duration = Duration::from_millis(5);
 
-/// When an entry counts as persisted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SyncPolicy {
-    /// Synced to disk.
-    Always,
-    /// Given to the operating system, which is told to sync every second: survives the death of
-    /// the process, not of the machine.
-    EverySecond,
-    /// Given to the operating system, which syncs when it likes, or when megabytes have gathered.
-    Os,
-}
-
 /// Options of the writer thread.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct LogWriterConfig {
-    pub policy: SyncPolicy,
+    pub policies: SyncPolicies,
     /// Time between syncs under [`SyncPolicy::EverySecond`], and between updates of the side record;
     /// default 1 s.
     pub sync_interval: Duration,
 }
 
 impl LogWriterConfig {
-    /// Defaults for a policy.
-    pub fn new(policy: SyncPolicy) -> Self {
-        Self { policy, sync_interval: Duration::from_secs(1) }
+    pub fn new(policies: impl Into<SyncPolicies>) -> Self {
+        Self { policies: policies.into(), sync_interval: Duration::from_secs(1) }
     }
 }
 
@@ -68,15 +57,15 @@ enum Job {
     /// The answer is sent once the group is gone.
     Destroy(ShardId, Sender<()>),
     Load(ShardId, Sender<Loaded>),
-    Follow(SyncPolicy),
+    Follow(SyncPolicies),
     Sync(Sender<()>),
     Stop,
 }
 
 /// To the thread that syncs every second.
 enum ToSyncer {
-    /// Answered when it goes by this one.
-    Follow(SyncPolicy, Sender<()>),
+    /// Answered when it goes by these.
+    Follow(SyncPolicies, Sender<()>),
     /// Another [`UNSYNCED_BYTES_MAX`] were written.
     Much,
     Stop,
@@ -100,8 +89,7 @@ pub struct LogWriterStats {
     writes: AtomicU64,
     bytes: AtomicU64,
     queued_bytes: AtomicUsize,
-    /// A [`SyncPolicy`] as a number.
-    policy: AtomicU8,
+    policies: Mutex<SyncPolicies>,
 }
 
 impl LogWriterStats {
@@ -120,9 +108,9 @@ impl LogWriterStats {
         self.writes.load(Ordering::Relaxed)
     }
 
-    /// Whether all that is written now, and all that was before, counts as persisted by this policy.
-    pub fn goes_by(&self, policy: SyncPolicy) -> bool {
-        self.policy.load(Ordering::Relaxed) == policy as u8
+    /// Whether all that is written now, and all that was before, counts as persisted by these policies.
+    pub fn goes_by(&self, policies: &SyncPolicies) -> bool {
+        *lock(&self.policies) == *policies
     }
 
     /// Payload of entries that wait for the thread, or are being written by it.
@@ -190,9 +178,9 @@ impl LogWriterHandle {
         let _ = wait.recv();
     }
 
-    /// From now on entries count as persisted by this policy.
-    pub fn follow(&self, policy: SyncPolicy) {
-        self.send(Job::Follow(policy));
+    /// From now on entries count as persisted by these policies.
+    pub fn follow(&self, policies: SyncPolicies) {
+        self.send(Job::Follow(policies));
     }
 
     /// Syncs everything handed over before, whatever the policy; waits for it.
@@ -301,7 +289,7 @@ impl LogWriter {
         let (to_syncer, orders) = crossbeam_channel::unbounded();
         let tails = Tails::default();
         let stats = Arc::new(LogWriterStats::default());
-        stats.policy.store(cfg.policy as u8, Ordering::Relaxed);
+        lock(&stats.policies).clone_from(&cfg.policies);
         let side = Arc::new(Mutex::new(side));
         let purger = start_purger(store.purger())?;
         let log_syncer = store.syncer().unwrap_or_else(|| Box::new(NoSyncer));
@@ -309,7 +297,7 @@ impl LogWriter {
         let syncing = Arc::new(AtomicBool::new(false));
         let pen = Pen {
             store,
-            cfg,
+            policies: cfg.policies.clone(),
             tails: Arc::clone(&tails),
             side: Arc::clone(&side),
             stats: Arc::clone(&stats),
@@ -472,7 +460,7 @@ type SharedPen = Arc<Mutex<Option<Pen>>>;
 /// Whoever holds it writes.
 struct Pen {
     store: Box<dyn LogStore>,
-    cfg: LogWriterConfig,
+    policies: SyncPolicies,
     tails: Tails,
     side: SharedSideRecord,
     stats: Arc<LogWriterStats>,
@@ -488,7 +476,8 @@ fn write_at_hand(pen: &Mutex<Option<Pen>>, syncing: &AtomicBool, writes: &[LogWr
     let Ok(mut pen) = pen.try_lock() else { return false };
     let Some(pen) = &mut *pen else { return false };
     let slow = pen.stats.last_write_us() > SLOW.as_micros() as u64;
-    if pen.cfg.policy == SyncPolicy::Always || slow || pen.store.has_to_wait() {
+    if writes.iter().any(|write| pen.policies.syncs(write.shard)) || slow || pen.store.has_to_wait()
+    {
         return false;
     }
     pen.write(writes);
@@ -499,8 +488,8 @@ impl Pen {
     fn write(&mut self, batch: &[LogWrite]) {
         let start = Instant::now();
         // A commit index alone is never waited for.
-        let sync = self.cfg.policy == SyncPolicy::Always
-            && batch.iter().any(|w| !w.entries.is_empty() || w.sync);
+        let sync =
+            batch.iter().any(|w| self.policies.syncs(w.shard) && (!w.entries.is_empty() || w.sync));
         or_end(self.store.write(batch, sync), "write the log");
         {
             let mut tails = self.tails.lock().expect("no panic while locked");
@@ -538,22 +527,22 @@ impl Pen {
 
     /// The side record never says that more is on the disk than there is: it is the first to become weaker, and
     /// the last to become stronger.
-    fn follow(&mut self, policy: SyncPolicy) {
-        let former = std::mem::replace(&mut self.cfg.policy, policy);
-        if former == policy {
+    fn follow(&mut self, policies: SyncPolicies) {
+        if self.policies == policies {
             return;
         }
-        if policy == SyncPolicy::Always {
+        if policies.includes(SyncPolicy::Always) {
             self.sync_all();
         }
         let (done, followed) = crossbeam_channel::bounded(1);
         // Nothing is written until it follows, so it takes nothing for synced that is not.
-        let _ = self.to_syncer.send(ToSyncer::Follow(policy, done));
+        let _ = self.to_syncer.send(ToSyncer::Follow(policies.clone(), done));
         let _ = followed.recv();
         if let Some(side) = &mut *self.side.lock().expect("no panic while locked") {
-            or_end(side.follow(policy), "record the new policy");
+            or_end(side.follow(&policies), "record the new policy");
         }
-        self.stats.policy.store(policy as u8, Ordering::Relaxed);
+        lock(&self.stats.policies).clone_from(&policies);
+        self.policies = policies;
     }
 
     fn sync_all(&mut self) {
@@ -568,7 +557,7 @@ impl Pen {
         match job {
             Job::Destroy(shard, done) => self.destroy(shard, &done),
             Job::Load(shard, reply) => self.load(shard, &reply),
-            Job::Follow(policy) => self.follow(policy),
+            Job::Follow(policies) => self.follow(policies),
             Job::Sync(done) => {
                 self.sync_all();
                 let _ = done.send(());
@@ -633,8 +622,8 @@ impl Syncer {
                     due = Instant::now() + self.cfg.sync_interval;
                     self.sync();
                 }
-                Ok(ToSyncer::Follow(policy, done)) => {
-                    self.cfg.policy = policy;
+                Ok(ToSyncer::Follow(policies, done)) => {
+                    (self.cfg.policies, self.synced) = (policies, 0);
                     self.stats.last_sync_us.store(0, Ordering::Relaxed);
                     let _ = done.send(());
                 }
@@ -650,21 +639,20 @@ impl Syncer {
     }
 
     fn sync(&mut self) {
-        // Under `Os` nothing is known to be synced, so nothing is recorded.
-        if self.cfg.policy == SyncPolicy::Os {
-            return;
-        }
         let writes = self.stats.writes();
         if writes == self.synced {
             return;
         }
         self.synced = writes;
         // What was written before the sync began is synced when it ends.
-        let tails = self.tails.lock().expect("no panic while locked").clone();
-        if self.cfg.policy == SyncPolicy::EverySecond {
+        let mut tails = self.tails.lock().expect("no panic while locked").clone();
+        if self.cfg.policies.includes(SyncPolicy::EverySecond) {
             let start = Instant::now();
             self.sync_files();
             self.stats.last_sync_us.store(start.elapsed().as_micros() as u64, Ordering::Relaxed);
+        } else {
+            // Of the others nothing is known to be synced.
+            tails.retain(|shard, _| self.cfg.policies.syncs(*shard));
         }
         if let Some(side) = &mut *self.side.lock().expect("no panic while locked") {
             or_end(side.update(&tails), "record what is synced");

@@ -46,8 +46,6 @@ fn amend(
         if let Some(newer) = heard.spec_of(id).filter(|_| heard.uuid_of(id) == own.uuid_of(id)) {
             take(spec, newer);
         }
-        // All instances have the same, also those that `heard` lacks.
-        spec.persistence = heard.spec.as_ref().map_or(spec.persistence, |it| it.persistence);
     }
     amended
 }
@@ -65,7 +63,9 @@ pub(crate) fn answer(
     if request.also_hearsay {
         return heard.clone();
     }
-    amend(own, heard, |spec, newer| spec.settings.clone_from(&newer.settings))
+    amend(own, heard, |spec, newer| {
+        (spec.settings, spec.persistence) = (newer.settings.clone(), newer.persistence)
+    })
 }
 
 pub(crate) fn is_news(heard: &v1::Topology, own: &v1::Topology) -> bool {

@@ -11,7 +11,6 @@ mod reseed;
 pub(crate) mod spread;
 pub(crate) mod watchdog;
 
-use crate::config::sync_policy;
 use crate::host::old_checkpoints::OldCheckpoints;
 use crate::host::open::salvage;
 use crate::host::open::{DataDisk, Opened, ReplicaDisk};
@@ -21,6 +20,7 @@ use crate::hosting::{self, Effect, Hosting, OpenError, Opening};
 use crate::shard::Executor;
 use crate::shared::NodeShared;
 use crate::shared::messages::{HostEvent, RestartAsker, ShardHandle, ToConsensus, ToExecutor};
+use crate::shared::persistence::Persistence;
 use crate::storage::checkpoint_disk::CheckpointEvent;
 use crate::storage::checkpoint_files;
 use crate::storage::data_dir::DataDir;
@@ -33,6 +33,7 @@ use holdfast_memory as memory;
 use holdfast_memory::pool::Admission;
 use holdfast_platform::beats::Alarm;
 use holdfast_platform::sync::Turns;
+use holdfast_platform::sync::lock;
 use holdfast_platform::{clock, private, random};
 use holdfast_proto::ids::{LogIndex, NodeId, RaftId, ShardId, Term};
 use holdfast_proto::sentinel_client::{ClientError, SentinelClient};
@@ -258,11 +259,11 @@ impl Host {
 
     /// Ahead of the consensus thread, whose entries then wait for the disk as they should.
     fn follow_persistence(&self, topology: &v1::Topology) {
-        let Some(spec) = &topology.spec else { return };
-        let former = self.node.persistence.swap(spec.persistence, Ordering::Relaxed);
-        if former != spec.persistence {
-            tracing::info!(mode = ?spec.persistence(), "the persistence mode is another one");
-            self.node.log.follow(sync_policy(spec.persistence()));
+        let (new, mut known) = (Persistence::of(topology), lock(&self.node.persistence));
+        if topology.spec.is_some() && new != *known {
+            tracing::info!(mode = ?new.usual, others = new.exceptions.len(), "the persistence modes have changed");
+            self.node.log.follow(new.policies.clone());
+            *known = new;
         }
     }
 

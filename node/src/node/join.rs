@@ -4,6 +4,7 @@ use super::Bound;
 use crate::config::Config;
 use crate::host::age::{Age, Inquiry};
 use crate::shared::cluster_clock::ClusterClock;
+use crate::shared::persistence::Persistence;
 use crate::storage::data_dir::{DataDir, Identity};
 use crate::storage::topology_cache;
 use anyhow::Context;
@@ -41,11 +42,11 @@ pub(super) struct Cluster {
 
 impl Cluster {
     /// Waits for the first topology that has one.
-    pub(super) async fn persistence(&self) -> anyhow::Result<v1::PersistenceMode> {
+    pub(super) async fn persistence(&self) -> anyhow::Result<Persistence> {
         let mut topology = self.topology.clone();
         let known =
             topology.wait_for(|it| it.spec.is_some()).await.context("wait for the topology")?;
-        Ok(known.spec.as_ref().map_or_default(v1::ClusterSpec::persistence))
+        Ok(Persistence::of(&known))
     }
 
     /// Whether each shard has a voter on another node.

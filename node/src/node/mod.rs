@@ -7,7 +7,7 @@ mod threads;
 pub use join::Source;
 pub use ports::Bound;
 
-use crate::config::{Config, sync_policy};
+use crate::config::Config;
 use crate::host::RETAKE_TIMEOUT;
 use crate::host::age::{self, Age};
 use crate::shared::cluster_clock::ClusterClock;
@@ -19,6 +19,7 @@ use crate::storage::{marker, topology_cache};
 use anyhow::Context;
 use holdfast_backup::agent::Backups;
 use holdfast_consensus::log::damaged;
+use holdfast_consensus::log::policy::SyncPolicies;
 use holdfast_consensus::log::side_record::{SideRecord, boot_id};
 use holdfast_consensus::log::writer::{LogWriter, LogWriterConfig};
 use holdfast_consensus::transport::Transport;
@@ -32,7 +33,7 @@ use holdfast_proto::sentinel_client::SentinelClient;
 use holdfast_proto::v1;
 use join::{Joining, stay_refused};
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicI32, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use threads::Starter;
@@ -114,8 +115,9 @@ impl Node {
         let start = age.start;
         let mut cluster = joined.map_err(|error| stay_refused(error, &data, start))?;
         let consensus = Loops::new(config.loop_count());
-        let mode = control.block_on(cluster.persistence())?;
-        let (log, stored) = open_log(&data, mode, &consensus, &room, cluster.has_other_voters())?;
+        let persistence = control.block_on(cluster.persistence())?;
+        let (log, stored) =
+            open_log(&data, &persistence.policies, &consensus, &room, cluster.has_other_voters())?;
         data.claim_log(&instance)?;
         let memory_bytes = memory::limit().bytes;
         pool::begin(memory_bytes);
@@ -140,7 +142,7 @@ impl Node {
             log: log.handle(),
             checkpoints: Box::new(crate::storage::checkpoint_disk::Files),
             suspect: Mutex::default(),
-            persistence: AtomicI32::new(mode.into()),
+            persistence: Mutex::new(persistence),
             room,
             stop,
         });
@@ -229,16 +231,15 @@ impl Node {
 /// cache.
 fn open_log(
     data: &DataDir,
-    mode: v1::PersistenceMode,
+    policies: &SyncPolicies,
     consensus: &Loops,
     room: &Room,
     has_other_copies: bool,
 ) -> anyhow::Result<(LogWriter, BTreeMap<ShardId, RaftId>)> {
-    let policy = sync_policy(mode);
     let folder = data.raft_dir();
     let mut store = damaged::open_store(&folder, room, has_other_copies)
         .with_context(|| format!("open the log in {}", folder.display()))?;
-    let side = SideRecord::open(&folder, &boot_id()?, policy, &mut store)
+    let side = SideRecord::open(&folder, &boot_id()?, policies.clone(), &mut store)
         .with_context(|| format!("open the record of the log in {}", folder.display()))?;
     let stored = damaged::stored_replicas(&mut store).context("read the log")?;
     let consensus = consensus.clone();
@@ -249,7 +250,7 @@ fn open_log(
         }
         consensus.help(told);
     };
-    let config = LogWriterConfig::new(policy);
+    let config = LogWriterConfig::new(policies.clone());
     let store = side.noting_votes(store);
     let log = LogWriter::start(Box::new(store), Some(side), config, on_persisted);
     Ok((log.context("start the log writer")?, stored))

@@ -387,8 +387,7 @@ impl ConsensusLoop {
 /// Whether the group of a shard has anything to do when `topology` follows `former`.
 fn concerns(shard: &v1::ShardInfo, former: &v1::Topology, topology: &v1::Topology) -> bool {
     let plan = |it: &v1::Topology| {
-        let persistence = it.spec.as_ref().map(|spec| spec.persistence);
-        (it.level, persistence, it.spec_of(shard.instance()).map(|spec| spec.replicas))
+        (it.level, it.spec_of(shard.instance()).map(|spec| (spec.persistence, spec.replicas)))
     };
     shard.recovery.is_some()
         || former.shard(shard.id()) != Some(shard)

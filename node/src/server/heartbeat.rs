@@ -4,7 +4,6 @@
 //! Messages are `len: u32` (little endian) and a protobuf message. The first request of a
 //! connection carries the cluster's secret.
 
-use crate::config::sync_policy;
 use crate::server::control::follows_others;
 use crate::shared::NodeShared;
 use anyhow::Context;
@@ -193,9 +192,9 @@ async fn read_request(stream: &mut Stream) -> anyhow::Result<v1::HeartbeatReques
 pub(crate) fn reply(node: &NodeShared, impaired: bool, sequence: u64) -> v1::HeartbeatReply {
     let replicas: Vec<v1::ReplicaStatus> =
         node.shards.all().iter().map(|handle| handle.shared.status()).collect();
-    let mode = node.persistence.load(Ordering::Relaxed);
-    let mode = v1::PersistenceMode::try_from(mode).unwrap_or_default();
-    let goes_by_it = node.log.stats().goes_by(sync_policy(mode));
+    let (persistence, other_persistence) = Some(lock(&node.persistence))
+        .filter(|told| node.log.stats().goes_by(&told.policies))
+        .map_or_default(|told| (told.usual.into(), told.exceptions.clone()));
     let required = node.mtls.is_required();
     v1::HeartbeatReply {
         node: node.node.0,
@@ -218,7 +217,8 @@ pub(crate) fn reply(node: &NodeShared, impaired: bool, sequence: u64) -> v1::Hea
         only_changes: false,
         loads: node.origin_loads.report(),
         topology_version: node.links.followed_version(),
-        persistence: if goes_by_it { mode.into() } else { 0 },
+        persistence,
+        other_persistence,
         tls: node.mtls.expiry_s().map(|expiry_s| v1::InternalTls { expiry_s, required }),
     }
 }

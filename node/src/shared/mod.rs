@@ -5,6 +5,7 @@ pub(crate) mod cluster_clock;
 pub(crate) mod loops;
 pub(crate) mod messages;
 mod origin_loads;
+pub(crate) mod persistence;
 pub(crate) mod records;
 pub(crate) mod replica;
 
@@ -22,7 +23,7 @@ use holdfast_platform::sync::lock;
 use holdfast_proto::ids::{InstanceId, NodeId, RaftId, ShardId};
 use holdfast_proto::v1;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicI32, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
 /// Of the whole process.
@@ -56,8 +57,8 @@ pub(crate) struct NodeShared {
     pub(crate) checkpoints: Box<dyn CheckpointDisk>,
     /// Held while an entry is applied that may have ended the last process: one at a time.
     pub(crate) suspect: Mutex<()>,
-    /// The persistence mode that the log writer was last told.
-    pub(crate) persistence: AtomicI32,
+    /// What the log writer was last told.
+    pub(crate) persistence: Mutex<persistence::Persistence>,
     pub(crate) room: Arc<Room>,
     pub(crate) stop: Stop,
 }

@@ -53,7 +53,7 @@ use holdfast_proto::v1::order_request::Order;
 use hosted::{Hosted, PAUSE_POLL, Pause};
 use std::collections::{BTreeMap, VecDeque};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
@@ -326,7 +326,7 @@ impl SimNode {
             log: log_handle,
             checkpoints: Box::new(start.checkpoints.clone()),
             suspect: Mutex::default(),
-            persistence: AtomicI32::default(),
+            persistence: Mutex::default(),
             room: Arc::clone(&start.room),
             stop: Stop::default(),
         });

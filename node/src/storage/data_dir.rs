@@ -371,7 +371,7 @@ mod tests {
     #[test]
     fn a_node_takes_no_log_of_a_sentinel() {
         use holdfast_consensus::log::side_record::SyncedTo;
-        use holdfast_consensus::log::{memory::MemoryStore, writer::SyncPolicy};
+        use holdfast_consensus::log::{memory::MemoryStore, policy::SyncPolicy};
         let root = tempfile::tempdir().unwrap();
         let log = root.path().join("raft");
         let mut side =

@@ -246,7 +246,12 @@ impl Observer {
     }
 
     /// Looks at every shard once for all of them.
-    pub fn step_all(&mut self, now: Now, inputs: impl IntoIterator<Item = Input>, out: &mut Vec<Effect>) {
+    pub fn step_all(
+        &mut self,
+        now: Now,
+        inputs: impl IntoIterator<Item = Input>,
+        out: &mut Vec<Effect>,
+    ) {
         let (mut news, mut is_due) = (Vec::new(), false);
         for input in inputs {
             is_due |= !matches!(input, Input::Proxy(_));
@@ -257,7 +262,13 @@ impl Observer {
         }
     }
 
-    fn take(&mut self, now: Now, input: Input, news: &mut Vec<policy::Input>, out: &mut Vec<Effect>) {
+    fn take(
+        &mut self,
+        now: Now,
+        input: Input,
+        news: &mut Vec<policy::Input>,
+        out: &mut Vec<Effect>,
+    ) {
         match input {
             Input::Seen(seen) => self.see(now.monotonic, seen, news, out),
             Input::Group(published) => self.follow(now.monotonic, &published, out),

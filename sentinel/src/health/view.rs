@@ -3,7 +3,7 @@
 //! Heartbeats are newer than the record; where they differ, they are believed first.
 
 use holdfast_proto::ids::{InstanceId, NodeId, RaftId, ShardId};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -55,6 +55,8 @@ pub struct NodeView {
     pub disk_left_bytes: u64,
     /// That its log is written by.
     pub persistence: v1::PersistenceMode,
+    /// By instance, where it is not that.
+    pub other_persistence: HashMap<u32, i32>,
     /// The highest behaviour level that it knows.
     pub level: u32,
     /// By ascending shard.
@@ -166,6 +168,7 @@ impl NodeView {
             short_of_room: false,
             disk_left_bytes: 0,
             persistence: v1::PersistenceMode::Unspecified,
+            other_persistence: HashMap::new(),
             level: 0,
             replicas: Vec::new(),
             loads: Vec::new(),
@@ -282,6 +285,7 @@ impl ClusterView {
             replicas: shards().flat_map(|shard| node.replicas_of(shard)).cloned().collect(),
             backlogs: BTreeMap::new(),
             loads: Vec::new(),
+            other_persistence: HashMap::new(),
             reported: node.reported.clone(),
             outdated: BTreeMap::new(),
             unsettled: BTreeMap::new(),
@@ -338,6 +342,7 @@ impl ClusterView {
             short_of_room: reply.short_of_room,
             disk_left_bytes: reply.disk_left_bytes,
             persistence: reply.persistence(),
+            other_persistence: reply.other_persistence,
             level: reply.level,
             replicas: reply.replicas,
             loads: reply.loads,

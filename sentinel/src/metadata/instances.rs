@@ -147,8 +147,6 @@ impl Metadata {
         if let Some((resharding, slot_move)) = resharding {
             (topology.resharding, topology.slot_move) = (Some(resharding), slot_move);
         }
-        let persistence = topology.spec.as_ref().map_or(0, |spec| spec.persistence);
-        topology.specs_mut().for_each(|spec| spec.persistence = persistence);
         applied
     }
 
@@ -172,7 +170,7 @@ fn check_scope(
     id: InstanceId,
     command: &Command,
 ) -> Result<(), Rejection> {
-    let spec = topology.spec_of(id).ok_or(Rejection::UnknownInstance)?;
+    topology.spec_of(id).ok_or(Rejection::UnknownInstance)?;
     match command {
         Command::SetSettings(_)
         | Command::SetPlan(_)
@@ -185,19 +183,10 @@ fn check_scope(
                 "the instance is still being filled: `holdfast list` shows how far".to_owned(),
             ))
         }
-        Command::SetPlan(plan)
-            if id != InstanceId::DEFAULT && ![0, spec.persistence].contains(&plan.persistence) =>
-        {
-            Err(Rejection::Invalid(PERSISTENCE_IS_SHARED.to_owned()))
-        }
         Command::Reshard(_) => topology.check_no_other_resharding(id).map_err(Rejection::Invalid),
         _ => Ok(()),
     }
 }
-
-/// A node has one log for all its replicas.
-pub(crate) const PERSISTENCE_IS_SHARED: &str =
-    "all instances have the same persistence mode: change it without --instance";
 
 fn is_about_operators(command: &Command) -> bool {
     let Command::ChangeAccess(change) = command else { return false };

@@ -127,12 +127,16 @@ fn a_command_about_a_shard_goes_by_the_plan_of_its_instance_and_into_its_history
 }
 
 #[test]
-fn the_persistence_mode_is_that_of_the_installation() {
+fn each_instance_has_its_own_persistence_mode() {
     let mut state = with_shop();
-    let change = Command::SetPlan(SetPlan { copies: 0, persistence: 3 });
-    assert!(apply(&mut state, change.clone().of_instance(SHOP)).is_err());
-    apply(&mut state, change).unwrap();
-    assert_eq!(topology(&state, SHOP).spec.unwrap().persistence, 3);
+    let change = |persistence| Command::SetPlan(SetPlan { copies: 0, persistence });
+    let modes = |state: &Metadata| {
+        [InstanceId::DEFAULT, SHOP].map(|id| topology(state, id).spec.unwrap().persistence)
+    };
+    apply(&mut state, change(3)).unwrap();
+    assert_eq!(modes(&state), [3, 4]);
+    apply(&mut state, change(1).of_instance(SHOP)).unwrap();
+    assert_eq!(modes(&state), [3, 1]);
 }
 
 #[test]

@@ -33,13 +33,9 @@ impl Metadata {
         let id = topology.last_instance_id + 1;
         let v1::ClusterSpec { persistence, hash_seed, .. } = *topology.spec.get_or_insert_default();
         let shards = command.shards.len() as u32;
-        let spec = v1::ClusterSpec {
-            instance: id,
-            shards,
-            persistence,
-            hash_seed,
-            ..spec.unwrap_or_default()
-        };
+        let spec = spec.unwrap_or_default();
+        let persistence = if spec.persistence == 0 { persistence } else { spec.persistence };
+        let spec = v1::ClusterSpec { instance: id, shards, persistence, hash_seed, ..spec };
         check_spec(&spec)?;
         command
             .shards

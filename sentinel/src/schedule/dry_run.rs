@@ -181,9 +181,6 @@ pub fn plan(view: &ClusterView, order: &SetPlanRequest) -> SetPlanReply {
     }
     let (old, new) = (spec.persistence(), order.persistence());
     if new != PersistenceMode::Unspecified && new != old {
-        if spec.instance != 0 {
-            reply.obstacles.push(crate::metadata::instances::PERSISTENCE_IS_SHARED.to_owned());
-        }
         let step = super::persistence::risk(new)
             .unwrap_or("writes are synced by a majority before they are answered");
         reply.steps.push(step.to_owned());

@@ -76,6 +76,10 @@ pub fn create(
     check_port(topology, request.port)?;
     let mut spec = v1::ClusterSpec {
         replicas,
+        persistence: match request.persistence() {
+            v1::PersistenceMode::Unspecified => like.unwrap_or(first).persistence,
+            mode => mode.into(),
+        },
         databases: first.databases,
         password: request.password.clone(),
         settings: model.as_ref().map_or_else(|| first_settings(first), Model::settings),

@@ -210,11 +210,11 @@ impl Group {
 
     /// Goes by what the topology says of its shard and instance, and takes part in the recovery that it names.
     pub(crate) fn follow(&mut self, now: Duration, topology: &v1::Topology) {
-        if let Some(mode) = topology.spec.as_ref().map(v1::ClusterSpec::persistence) {
+        let spec = topology.spec_of(self.shared.instance);
+        if let Some(mode) = spec.map(v1::ClusterSpec::persistence) {
             self.synced = mode == v1::PersistenceMode::AofAlways;
             self.volatile = mode == v1::PersistenceMode::None;
         }
-        let spec = topology.spec_of(self.shared.instance);
         self.planned_voters = spec.map_or(0, |spec| spec.replicas as usize);
         let Some(shard) = topology.shard(self.shard()) else { return };
         let lossless = shard.recovery.as_ref().filter(|recovery| recovery.lossless);

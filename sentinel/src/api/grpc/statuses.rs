@@ -62,6 +62,7 @@ impl Sentinel {
             missed_by: observer.missed_by(now, *id).map(|sentinel| sentinel.0).collect(),
             unreached: node.is_unlinked(),
             persistence: node.persistence.into(),
+            other_persistence: node.other_persistence.clone(),
         });
         nodes.collect()
     }

@@ -50,6 +50,8 @@ pub(super) struct NewInstance {
     #[serde(default)]
     replicas: u32,
     #[serde(default)]
+    persistence: String,
+    #[serde(default)]
     port: u32,
     /// The name or id of the instance that it is filled from, as it is now or as of one of the next three.
     #[serde(default)]
@@ -73,6 +75,7 @@ pub(super) async fn create(
         memory,
         shards,
         replicas,
+        persistence,
         port,
         from,
         backup,
@@ -103,6 +106,7 @@ pub(super) async fn create(
         memory_bytes,
         shards,
         replicas,
+        persistence: input::persistence(&persistence).map_err(Problem::bad)?.into(),
         port,
         from,
         backup,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use axum::Extension;
 use axum::extract::Path;
 use axum::http::StatusCode;
-use holdfast_proto::v1::{NodeDuty, PersistenceMode, SetPlanRequest};
+use holdfast_proto::v1::{NodeDuty, SetPlanRequest};
 use serde::Deserialize;
 
 use super::answer::{Answer, Body, Problem, json};
@@ -61,17 +61,7 @@ pub(super) async fn set_plan(
 ) -> Answer {
     let memory = memory.unwrap_or_else(|| memory_bytes.to_string());
     let memory_bytes = input::memory_limit(&memory).map_err(Problem::bad)?;
-    let mode = match persistence.as_str() {
-        "" => PersistenceMode::Unspecified,
-        "none" => PersistenceMode::None,
-        "rdb" => PersistenceMode::Rdb,
-        "aof-everysec" => PersistenceMode::AofEverysec,
-        "aof-always" => PersistenceMode::AofAlways,
-        _ => return Err(Problem::bad("persistence is none, rdb, aof-everysec or aof-always")),
-    };
-    if ![PersistenceMode::Unspecified, desk.spec().persistence()].contains(&mode) {
-        desk.caller.check_unlimited("change the persistence mode, which all instances share")?;
-    }
+    let mode = input::persistence(&persistence).map_err(Problem::bad)?;
     let plan = SetPlanRequest {
         name,
         copies: replicas,

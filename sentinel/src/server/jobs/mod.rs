@@ -33,7 +33,8 @@ pub(crate) async fn run(instances: Arc<Instances>) {
             let is_filled = topology.uuid_of(instance.id).is_some()
                 && topology.restore_of(instance.id).is_none();
             let key = (instance.id, is_filled || instance.id == InstanceId::DEFAULT);
-            let (leadership, tasks) = running.remove(&key).unwrap_or_else(|| start(&instance, key.1));
+            let (leadership, tasks) =
+                running.remove(&key).unwrap_or_else(|| start(&instance, key.1));
             leadership.send_if_modified(|known| {
                 std::mem::replace(known, term) != term
                     || term.is_some() && group.metadata.has_news_for(instance.id, &seen.metadata)
@@ -49,7 +50,10 @@ pub(crate) async fn run(instances: Arc<Instances>) {
 }
 
 /// They end when the set is dropped.
-fn start(instance: &Arc<Instance>, is_filled: bool) -> (watch::Sender<Option<u64>>, JoinSet<Option<()>>) {
+fn start(
+    instance: &Arc<Instance>,
+    is_filled: bool,
+) -> (watch::Sender<Option<u64>>, JoinSet<Option<()>>) {
     let own = match instance.id {
         InstanceId::DEFAULT => spawn::<lifecycle::PruneDeleted>,
         _ => spawn::<lifecycle::Lifecycle>,

@@ -34,12 +34,20 @@ pub(super) enum Next {
 /// The term in which this sentinel leads. It is sent again whenever the instance's settings, users or backups change.
 pub(super) type Leadership = watch::Receiver<Option<u64>>;
 
-pub(super) fn spawn<J: Job>(instance: &Arc<Instance>, leadership: &Leadership, tasks: &mut JoinSet<Option<()>>) {
+pub(super) fn spawn<J: Job>(
+    instance: &Arc<Instance>,
+    leadership: &Leadership,
+    tasks: &mut JoinSet<Option<()>>,
+) {
     tasks.spawn(run::<J, _>(Arc::clone(instance), leadership.clone(), |it| it.published()));
 }
 
 /// Returns when nobody tells of the leadership any more. `view` gives the job's part of what is published.
-async fn run<J: Job<C>, C>(context: C, mut leadership: Leadership, view: fn(&C) -> Published) -> Option<()> {
+async fn run<J: Job<C>, C>(
+    context: C,
+    mut leadership: Leadership,
+    view: fn(&C) -> Published,
+) -> Option<()> {
     let mut job = J::default();
     loop {
         let term = *leadership.wait_for(Option::is_some).await.ok()?;

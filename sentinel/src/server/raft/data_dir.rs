@@ -18,8 +18,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
 use holdfast_consensus::log::engine::{RaftEngineOptions, RaftEngineStore};
+use holdfast_consensus::log::policy::SyncPolicy;
 use holdfast_consensus::log::side_record::{Decision, SideRecord, SyncedTo, boot_id};
-use holdfast_consensus::log::writer::SyncPolicy;
 use holdfast_consensus::log::{LOG_OPENED, data_after_checkpoint, newest_data};
 use holdfast_consensus::{CheckpointMeta, HardState, LogError, LogStore, LogWrite, StoredState};
 use holdfast_platform::config_file::Hex;
