@@ -6,7 +6,6 @@ use crate::shared::loops::LOOPS_MAX;
 use holdfast_backup::StoreConfig;
 use holdfast_platform::config_file::{self, ConfigError, ConfigFile, Hex, Wrong};
 use holdfast_platform::mtls::MtlsConfig;
-use holdfast_proto::v1;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 use std::path::PathBuf;

@@ -30,7 +30,6 @@ use holdfast_platform::stop::{Stop, StopReason, Supervised};
 use holdfast_platform::{faults, memory};
 use holdfast_proto::ids::{LogIndex, NodeId, RaftId, ShardId};
 use holdfast_proto::sentinel_client::SentinelClient;
-use holdfast_proto::v1;
 use join::{Joining, stay_refused};
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;

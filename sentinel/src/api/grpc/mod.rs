@@ -37,7 +37,7 @@ use crate::metadata::command::{
 };
 use crate::metadata::resharding::ReshardStep;
 use crate::metadata::{Command, Outcome, Rejection};
-use crate::raft::group::ProposeError;
+use crate::raft::group::{ProposeError, Published};
 use crate::reports;
 use crate::schedule::dry_run;
 use crate::schedule::plans::Wanted;
