@@ -263,7 +263,7 @@ impl Replica {
         self.advance(now);
     }
 
-    /// Whether nothing goes on but heartbeats, and no election is near: ticks may then come late, and in pairs.
+    /// Whether nothing goes on but heartbeats, and no election is near: ticks may then come late, and several at once.
     pub fn is_at_rest(&self) -> bool {
         let raft = &self.raw.raft;
         let (last, ticks) = self.quiet;

@@ -1,20 +1,28 @@
-//! The groups of a loop, with those at rest kept apart: only ticks and their own messages visit them, so that they add
-//! nothing to the turns of a busy one.
+//! The groups of a loop, with those at rest kept apart: only their own messages visit them, and their ticks come together
+//! once per heartbeat, so that they add nothing to the turns of a busy one.
 
 use super::Group;
 use holdfast_proto::ids::ShardId;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
+/// As many as from one of a leader's heartbeats to the next.
+const RESTING_TICKS: u64 = 4;
+
 #[derive(Default)]
 pub(super) struct Groups {
     active: BTreeMap<ShardId, Box<Group>>,
     /// Each is [at rest](Group::is_at_rest), and wants no turn before the next tick.
     resting: BTreeMap<ShardId, Box<Group>>,
+    /// All so far.
+    pub(super) ticks: u64,
+    /// All until those at rest last had theirs.
+    ticks_of_resting: u64,
 }
 
 impl Groups {
-    pub(super) fn insert(&mut self, group: Group) {
+    pub(super) fn insert(&mut self, mut group: Group) {
+        group.ticks = self.ticks;
         self.resting.remove(&group.shard());
         self.active.insert(group.shard(), Box::new(group));
     }
@@ -38,9 +46,13 @@ impl Groups {
         Some(group)
     }
 
-    /// Makes all active, until [`Self::settle`].
-    pub(super) fn wake_all(&mut self) {
-        self.active.append(&mut self.resting);
+    /// Counts these ticks. The groups that are to have theirs now are active, until [`Self::settle`].
+    pub(super) fn count_ticks(&mut self, ticks: u32) {
+        self.ticks += u64::from(ticks);
+        if self.ticks >= self.ticks_of_resting + RESTING_TICKS {
+            self.ticks_of_resting = self.ticks;
+            self.active.append(&mut self.resting);
+        }
     }
 
     pub(super) fn active(&self) -> impl Iterator<Item = &Group> {

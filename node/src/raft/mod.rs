@@ -234,13 +234,13 @@ impl Turn for ConsensusLoop {
         // silence of the leader.
         let at = clock::instant();
         let ticks = self.ticks.take(at);
-        if ticks > 0 {
-            self.groups.wake_all();
-        }
+        self.groups.count_ticks(ticks);
+        let sum = self.groups.ticks;
         for group in self.groups.active_mut() {
             if ticks > 0 {
                 group.tick(now, &self.shell, &self.retired);
-                (1..ticks).for_each(|_| group.replica.make_up_tick(now));
+                let missed = std::mem::replace(&mut group.ticks, sum) + 1..sum;
+                missed.for_each(|_| group.replica.make_up_tick(now));
             }
             if ticks > 0 || group.is_due(now) {
                 group.go_on(now, &mut self.shell, &mut self.outputs);
@@ -316,8 +316,12 @@ impl ConsensusLoop {
                 self.with(shard, |group, _| group.replica.persisted(now, number));
             }
             ToConsensus::Peer(messages) => {
+                let ticks = self.groups.ticks;
                 for (shard, message) in messages {
-                    self.with(shard, |group, shell| group.step(now, shell, message));
+                    self.with(shard, |group, shell| {
+                        group.skip_missed_ticks(ticks);
+                        group.step(now, shell, message);
+                    });
                 }
             }
             ToConsensus::Unreachable(node) => {

@@ -96,6 +96,8 @@ pub(crate) struct Group {
     /// Of those, entries and bytes for which it was not woken yet.
     unapplied: (usize, usize),
     apply_lag: ApplyLag,
+    /// Those of the loop that it has had, or goes without.
+    pub(super) ticks: u64,
     /// Each entry is synced before it counts as persisted.
     synced: bool,
     sync_points: SyncPoints,
@@ -151,6 +153,7 @@ impl Group {
             clock: ShardClock::default(),
             clock_asked: None,
             seeds: Rng::new(parts.seed),
+            ticks: 0,
             ticks_serving: 0,
             retiring: Ranges::default(),
             given_to_executor: LogIndex(0),
@@ -490,6 +493,13 @@ impl Group {
         self.replica.is_at_rest()
             && !self.executing.has_batch()
             && (!self.leads || self.ticks_without_reads >= LEASE_TICKS)
+    }
+
+    /// Before a message, which may be its leader's: that one's lease relies on it counting from now, the loop's tick `ticks`.
+    pub(super) fn skip_missed_ticks(&mut self, ticks: u64) {
+        if !self.leads {
+            self.ticks = ticks;
+        }
     }
 
     pub(super) fn touch(&mut self) {
