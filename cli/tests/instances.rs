@@ -272,6 +272,30 @@ async fn instances_lose_nothing_to_a_new_shard_a_dead_node_or_a_restart() {
 }
 
 #[tokio::test]
+async fn instances_whose_only_disk_is_lost_come_back_from_their_own_backups() {
+    let (_folder, cluster) = installation(1).await;
+    let mut shop = open(&cluster, &create(&cluster, "shop --memory 16mb").await).await;
+    populate(&mut shop).await;
+    let mut copy = open(&cluster, &create(&cluster, "copy --from shop").await).await;
+    call(&mut shop, &["SET", "only", "shop"]).await;
+    let expected = [content(&mut shop).await, content(&mut copy).await];
+    for line in ["backup create", "--instance shop backup create"] {
+        ask(&cluster, line).await;
+    }
+    soon("the clone has a backup without being asked", async || {
+        ask(&cluster, "--instance copy backup list").await[0]["keys"].as_u64() > Some(0)
+    })
+    .await;
+    crate::losses::lose_disks(&cluster, &cluster.names("node"));
+    soon("the new node serves", async || {
+        listed(&cluster, "health").await == json!(["healthy", "healthy", "healthy"])
+            && shop.call(&["DBSIZE"]).await.unwrap().as_integer().is_some()
+    })
+    .await;
+    assert_eq!([content(&mut shop).await, content(&mut copy).await], expected);
+}
+
+#[tokio::test]
 async fn an_instance_is_cloned_and_comes_back_after_its_deletion() {
     let (_folder, cluster) = installation(1).await;
     let uri = create(&cluster, "shop --memory 24mb --shards 2").await;
