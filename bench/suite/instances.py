@@ -48,7 +48,8 @@ def many(run: Run) -> None:
 
         def outage() -> float:
             system.settle()
-            # The nodes take turns, so that the one that dies has primaries.
+            # The nodes take turns, so that the one that dies has primaries. The last one votes only a while after its start.
+            time.sleep(5)
             begun = time.monotonic()
             os.kill(min(system.stores()), signal.SIGKILL)
             for client in clients:
@@ -63,8 +64,8 @@ def many(run: Run) -> None:
             instances[-1].call("SET", "count", 0)
             seconds.append(time.monotonic() - begun)
         run.state(f"{create}, slowest of {IDLE_INSTANCES}", "s", {"Holdfast": max(seconds)}, most=1)
-        # A proxy keeps an instance's links for a while after its last client.
-        time.sleep(20)
+        # Until the proxy has closed their links, and those writes are archived.
+        time.sleep(65)
         run.state(cpu, "% of a core", {"Holdfast": median(run, percent)}, most=5)
         run.state(memory, "MiB", {"Holdfast": max(memory_bytes(pid, "VmRSS") for pid in system.stores()) / 2**20}, most=300)
         with installation(run) as alone:

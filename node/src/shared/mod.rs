@@ -129,6 +129,10 @@ impl Registry {
         lock(&self.shards).values().cloned().collect()
     }
 
+    pub(crate) fn count(&self) -> usize {
+        lock(&self.shards).len()
+    }
+
     pub(crate) fn of_instance(&self, instance: InstanceId) -> Vec<ShardHandle> {
         let by_instance = lock(&self.by_instance);
         let own = by_instance.range((instance, ShardId(0))..=(instance, ShardId(u32::MAX)));

@@ -321,7 +321,7 @@ impl Group {
         let (checkpoint, applied) =
             (self.replica.status().checkpoint_index, self.shared.progress.applied_index().0);
         let extent = Extent { truncated: first.0, checkpoint, applied };
-        let remedy = self.index_share.remedy(extent, shell.node.shards.all().len() as u64);
+        let remedy = self.index_share.remedy(extent, shell.node.shards.count() as u64);
         if let Some(to) = remedy.drop_to.map(LogIndex) {
             let needed = self.needed_after(now, first);
             if remedy.is_urgent && needed < to {

@@ -39,7 +39,7 @@ impl Audits {
 
         let first = self.next == AuditPosition::default();
         let changed = writes > self.began_at + self.own;
-        let pause = || pause_after(self.took * node.shards.all().len() as u32);
+        let pause = || pause_after(self.took * node.shards.count() as u32);
         let due = self
             .last
             .is_none_or(|last| clock::since(last) >= PERIOD && clock::since(last) >= pause());
