@@ -7,6 +7,7 @@ import signal
 import statistics
 import time
 from collections.abc import Callable, Iterator
+from functools import partial
 
 from .jobs import peer_loads, write_rdb
 from .run import Run, running
@@ -93,12 +94,14 @@ def neighbours(run: Run) -> None:
             load = ["--mix", "get,set", "-r", "10000", "-c", "10", "--rate", "2000"]
             return float(quiet.load(*load, "--seconds", 2 * run.options.seconds)["latency_ms"]["p99"])
 
+        def ratio(load: list[str]) -> float:
+            before = p99()
+            with noisy.loaded(*load, "--allow-errors"):
+                return p99() / before
+
         for state, load in loads.items():
             system.order("--instance", "noisy", "parameters", "set", f"rate-limit={RATE_LIMIT * (state == LIMITED)}")
-            before = median(run, p99)
-            with noisy.loaded(*load, "--allow-errors"):
-                ratio = median(run, p99) / before
-            run.state(f"{name} {state}", "× beside an idle one", {"Holdfast": ratio}, most=3)
+            run.state(f"{name} {state}", "× beside an idle one", {"Holdfast": median(run, partial(ratio, load))}, most=3)
             if state == "full":
                 noisy.call("FLUSHALL", "SYNC")
 
