@@ -438,7 +438,8 @@ async fn an_instance_has_the_port_that_it_asks_for() {
     let port = cluster.options().port + 90;
     let taken = std::net::TcpListener::bind(("127.0.0.1", port)).unwrap();
     let line = format!("shop --memory 8mb --port {port}");
-    assert_refused(&cluster, &format!("create {line}"), "another program has it").await;
+    assert_refused(&cluster, &format!("create {line}"), "something else has it").await;
+    assert_refused(&cluster, "create shop --from shop", "no instance shop").await;
     drop(taken);
     let uri = create(&cluster, &line).await;
     assert!(uri.ends_with(&format!(":{port}")), "{uri}");
@@ -450,4 +451,22 @@ async fn an_instance_has_the_port_that_it_asks_for() {
         "shop has the port",
     )
     .await;
+    let status = async || {
+        let output = clusters::run(&cluster.folder, &words("--instance shop status")).await;
+        (output.status.success(), String::from_utf8(output.stdout).unwrap())
+    };
+    soon("it is healthy", async || status().await.0).await;
+
+    // It comes back with its port, which something else has by then.
+    ask(&cluster, "delete shop --yes shop").await;
+    let mut taken = None;
+    soon("the proxy has left the port", async || {
+        taken = std::net::TcpListener::bind(("127.0.0.1", port)).ok();
+        taken.is_some()
+    })
+    .await;
+    assert!(create(&cluster, "shop --from shop").await.ends_with(&format!(":{port}")));
+    soon("that is told", async || status().await.1.contains("cannot listen at port")).await;
+    drop(taken);
+    soon("the proxy has the port", async || status().await.0).await;
 }

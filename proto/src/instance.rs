@@ -64,6 +64,14 @@ pub fn with_port(addr: &str, port: u32) -> String {
     format!("{}:{port}", addr.rsplit_once(':').map_or(addr, |(host, _)| host))
 }
 
+/// How a command about the instance of this name begins.
+pub fn command(name: &str) -> String {
+    match name {
+        DEFAULT_NAME => "holdfast".to_owned(),
+        name => format!("holdfast --instance {name}"),
+    }
+}
+
 impl v1::Topology {
     /// Any but `default`, which has no entry.
     pub fn instance(&self, id: InstanceId) -> Option<&v1::Instance> {

@@ -565,8 +565,18 @@ impl SentinelClient {
         uuid: Bytes,
         after_backup: bool,
     ) -> Result<(), ClientError> {
+        self.delete(v1::DeleteInstanceRequest { uuid, after_backup, ..Default::default() }).await
+    }
+
+    /// Deletes an instance whose URI nobody was told.
+    pub async fn undo_creation(&self, uuid: Bytes) -> Result<(), ClientError> {
+        self.delete(v1::DeleteInstanceRequest { uuid, undoes_creation: true, ..Default::default() })
+            .await
+    }
+
+    async fn delete(&self, request: v1::DeleteInstanceRequest) -> Result<(), ClientError> {
         let (secret, author) = (self.shared.secret.clone(), self.author());
-        let request = v1::DeleteInstanceRequest { secret, author, uuid, after_backup };
+        let request = v1::DeleteInstanceRequest { secret, author, ..request };
         self.change(request, |mut stub, r| async move { stub.delete_instance(r).await }).await?;
         Ok(())
     }

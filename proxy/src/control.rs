@@ -315,6 +315,7 @@ impl ControlLoop {
             instance_traffic: by_instance.into_iter().map(|(id, it)| (id.0, it)).collect(),
             admin_addr: self.admin_addr.borrow().present.to_string(),
             founding: self.topology.borrow().founding().0,
+            unbound_ports: crate::ports::unbound(),
             ..Default::default()
         };
         let superseded = Arc::clone(&self.superseded);

@@ -58,16 +58,28 @@ impl Ports {
     }
 }
 
+/// By port: the token of the workers that listen there. `None`: the last attempt has failed.
+static CLAIMS: Mutex<BTreeMap<u16, Option<Weak<()>>>> = Mutex::new(BTreeMap::new());
+
+/// The ports that this process has failed to bind when it last tried.
+pub(crate) fn unbound() -> Vec<u32> {
+    lock(&CLAIMS)
+        .iter()
+        .filter(|(_, token)| token.is_none())
+        .map(|(port, _)| (*port).into())
+        .collect()
+}
+
 /// Binds a port that nothing has but other workers, for the same purpose. It counts as theirs while they keep the token.
 fn claim(addr: SocketAddr) -> std::io::Result<(tokio::net::TcpListener, Arc<()>)> {
-    static CLAIMS: Mutex<BTreeMap<u16, Weak<()>>> = Mutex::new(BTreeMap::new());
     let mut claims = lock(&CLAIMS);
-    let token = match claims.get(&addr.port()).and_then(Weak::upgrade) {
+    let claim = claims.entry(addr.port()).or_default();
+    let token = match claim.take().and_then(|token| token.upgrade()) {
         Some(token) => token,
         // This fails also where the owner would share the port, as a proxy does.
         None => TcpListener::bind(addr).map(|_| Arc::new(()))?,
     };
-    claims.insert(addr.port(), Arc::downgrade(&token));
+    *claim = Some(Arc::downgrade(&token));
     Ok((tokio::net::TcpListener::from_std(bind(addr)?)?, token))
 }
 
@@ -91,9 +103,10 @@ mod tests {
     async fn workers_share_the_port_of_an_instance_but_not_that_of_a_proxy() {
         let proxy = bind(([127, 0, 0, 1], 0).into()).unwrap();
         let addr = proxy.local_addr().unwrap();
-        assert!(claim(addr).is_err());
+        assert!(claim(addr).is_err() && unbound().contains(&addr.port().into()));
         drop(proxy);
         let _first = claim(addr).unwrap();
         claim(addr).unwrap();
+        assert!(!unbound().contains(&addr.port().into()));
     }
 }

@@ -98,7 +98,7 @@ impl World {
                     leader,
                     Command::DeleteInstance(DeleteInstance {
                         uuid: instance.uuid.clone(),
-                        after_backup: false,
+                        ..Default::default()
                     }),
                 );
                 ("instance: delete", true)
@@ -126,7 +126,12 @@ impl World {
         };
         let create = |view: &ClusterView| {
             let spec = view.topology.spec_of(InstanceId::DEFAULT).cloned().unwrap_or_default();
-            instances::create(view, &request, restore.map(|restore| Model { spec, restore })).ok()
+            instances::create(
+                view,
+                &request,
+                restore.map(|restore| Model { spec, restore, port: 0 }),
+            )
+            .ok()
         };
         let Some(mut command) = self.sentinel_view(leader, create) else { return false };
         // The clients do not log in.

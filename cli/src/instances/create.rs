@@ -7,6 +7,7 @@ use crate::cluster::ClusterArgs;
 use crate::cluster::scope::{Resolved, backups_id};
 use crate::cluster::uris::{present_uris, with_present_password};
 use crate::deployment::files::random_hex;
+use crate::deployment::persistence;
 use crate::operator::plan;
 use crate::output::say;
 use crate::process::stop_signal::StopSignal;
@@ -16,6 +17,7 @@ use holdfast_proto::instance::check_name;
 use holdfast_proto::sentinel_client::ClientError;
 use holdfast_proto::v1::{CreateInstanceRequest, PersistenceMode};
 use holdfast_sentinel::input;
+use holdfast_sentinel::metadata::replicas::mode_name;
 use holdfast_sentinel::reports::lifecycle;
 use holdfast_sentinel::schedule::plans::{Named, memory_text};
 use std::time::{Duration, Instant};
@@ -43,7 +45,7 @@ pub(crate) struct CreateArgs {
     /// Replicas of each shard: 1, 2, 3 or 5 [default: the plan's, else as many as `default` has].
     #[arg(long, value_parser = plan::count)]
     replicas: Option<u32>,
-    /// none, rdb, aof-everysec or aof-always [default: that of `default`].
+    /// none, rdb, aof-everysec or aof-always [default: that of --from, else of `default`].
     #[arg(long, value_name = "MODE", value_parser = plan::mode)]
     persistence: Option<PersistenceMode>,
     /// A port of its own on each proxy, for clients that can send only a password. Its URI then has this port.
@@ -94,7 +96,7 @@ pub(crate) async fn run(args: &CreateArgs, installation: &ClusterArgs) -> anyhow
         Ok(cluster) => show(&cluster).await.with_context(|| {
             format!("{name} is created, and `{} connection` prints its URI", cluster.command())
         }),
-        Err(error) => Err(match access.client().delete_instance(request.uuid, false).await {
+        Err(error) => Err(match access.client().undo_creation(request.uuid).await {
             Ok(()) => anyhow!("{error:#}\nNothing is left of {name}: you can start over"),
             Err(_) => anyhow!("{error:#}\n`holdfast list` will show what has become of {name}"),
         }),
@@ -177,7 +179,7 @@ async fn await_port(cluster: &ClusterArgs, port: u16) -> anyhow::Result<()> {
     };
     ensure!(
         !cluster.via.is_empty() || tokio::time::timeout(HEARD_WITHIN, wait).await.is_ok(),
-        "no proxy answers at port {port}: another program has it, or it is not forwarded. The proxies' logs tell"
+        "no proxy answers at port {port}: something else has it, or it is not forwarded. The proxies' logs tell"
     );
     Ok(())
 }
@@ -203,6 +205,10 @@ async fn show(cluster: &ClusterArgs) -> anyhow::Result<()> {
         "{name} serves: {}, {shards} shard(s) of {replicas} replica(s){loaded}",
         memory_text(memory)
     );
+    let mode = view.spec.as_ref().map_or_default(|it| it.persistence());
+    if let Some(warning) = persistence::warning(mode_name(mode)) {
+        eprintln!("{warning}");
+    }
     uris.iter().for_each(|uri| say!("{uri}"));
     Ok(())
 }

@@ -119,7 +119,7 @@ async fn set(args: &SetArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
         bail!("everything stays as it is");
     }
     match persistence.filter(|_| !args.dry_run) {
-        Some(mode) => wait_for_mode(&cluster.installation()?, mode).await,
+        Some(mode) => wait_for_mode(&access, mode).await,
         None => Ok(()),
     }
 }

@@ -210,7 +210,7 @@ impl Layout {
         check("proxies", args.proxies, self.proxies.len());
         check("databases", args.databases, self.databases as usize);
         if args.persistence.as_ref().is_some_and(|asked| *asked != self.persistence) {
-            wrong.push(format!("--persistence is {} in this cluster", self.persistence));
+            wrong.push(format!("--persistence was {} when this cluster began (leave it out; `holdfast plan set` changes it)", self.persistence));
         }
         if args.password.as_ref().is_some_and(|asked| *asked != self.password) {
             wrong.push("--password is not this cluster's first one (leave it out; `holdfast auth rotate` changes it)".to_owned());

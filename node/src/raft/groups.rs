@@ -6,7 +6,7 @@ use holdfast_proto::ids::ShardId;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-/// As many as from one of a leader's heartbeats to the next.
+/// No more than `ReplicaConfig::heartbeat_ticks`, or a leader's heartbeats would come further apart.
 const RESTING_TICKS: u64 = 4;
 
 #[derive(Default)]

@@ -238,9 +238,9 @@ impl Turn for ConsensusLoop {
         let sum = self.groups.ticks;
         for group in self.groups.active_mut() {
             if ticks > 0 {
-                group.tick(now, &self.shell, &self.retired);
-                let missed = std::mem::replace(&mut group.ticks, sum) + 1..sum;
-                missed.for_each(|_| group.replica.make_up_tick(now));
+                let count = (sum - std::mem::replace(&mut group.ticks, sum)) as u32;
+                group.tick(now, count, &self.shell, &self.retired);
+                (1..count).for_each(|_| group.replica.make_up_tick(now));
             }
             if ticks > 0 || group.is_due(now) {
                 group.go_on(now, &mut self.shell, &mut self.outputs);

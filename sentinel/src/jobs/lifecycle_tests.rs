@@ -101,6 +101,7 @@ impl Installation {
         self.apply(Command::DeleteInstance(DeleteInstance {
             uuid: vec![1; 16].into(),
             after_backup: true,
+            undoes_creation: false,
         }));
         for node in 1..=3 {
             assert!(!self.step(), "node {node} may still acknowledge writes");

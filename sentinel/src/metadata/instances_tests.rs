@@ -36,7 +36,7 @@ fn create(name: &str, uuid: u8) -> Command {
 }
 
 fn delete(uuid: u8) -> Command {
-    Command::DeleteInstance(DeleteInstance { uuid: vec![uuid; 16].into(), after_backup: false })
+    Command::DeleteInstance(DeleteInstance { uuid: vec![uuid; 16].into(), ..Default::default() })
 }
 
 fn set(name: &str, value: &str) -> Command {

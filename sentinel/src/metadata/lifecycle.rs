@@ -79,8 +79,8 @@ impl Metadata {
             return Ok(Outcome::Unchanged);
         };
         if !command.after_backup || instance.restore.is_some() {
-            let not_restored =
-                instance.restore.as_ref().map_or_default(|_| "it was deleted meanwhile".to_owned());
+            let is_unmade = command.undoes_creation || instance.restore.is_some();
+            let not_restored = if is_unmade { "its creation was given up" } else { "" }.to_owned();
             let (id, record) =
                 (instance.id(), v1::DeletedInstance { not_restored, ..Default::default() });
             return self.remove_instance(id, record);
@@ -165,7 +165,8 @@ impl Metadata {
         let deleted_ms = self.time_ms;
         let topology = self.topology_mut()?;
         let removed = topology.instances.extract_if(.., |it| it.id() == id).next();
-        let v1::Instance { name, uuid, spec, .. } = removed.ok_or(Rejection::UnknownInstance)?;
+        let v1::Instance { name, uuid, spec, port, .. } =
+            removed.ok_or(Rejection::UnknownInstance)?;
         // No shard is left that could act on its move.
         if topology.resharding.take_if(|resharding| resharding.instance == id.0).is_some() {
             topology.slot_move = None;
@@ -189,6 +190,7 @@ impl Metadata {
             name,
             uuid,
             spec: Some(spec),
+            port,
             deleted_ms,
             kept_until_ms,
             ..record

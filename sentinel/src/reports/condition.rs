@@ -3,8 +3,9 @@
 use super::lifecycle;
 use super::{certificates, instances, names};
 use holdfast_proto::ids::InstanceId;
+use holdfast_proto::instance::with_port;
 use holdfast_proto::v1::{
-    BackupStatus, NodeDuty, NodeHealth, ProxyInfo, ReplicaRole, ReplicaStatus, ShardInfo,
+    BackupStatus, Instance, NodeDuty, NodeHealth, ProxyInfo, ReplicaRole, ReplicaStatus, ShardInfo,
     StatusReply, Topology,
 };
 
@@ -229,6 +230,22 @@ fn examine_proxies(
             report.add(Condition::Degraded, text);
         }
     }
+    for proxy in present_proxies(topology) {
+        let seen = status.proxies.iter().filter(|seen| seen.proxy == proxy.id);
+        let unbound =
+            |it: &&Instance| seen.clone().any(|seen| seen.unbound_ports.contains(&it.port));
+        for instance in topology.instances.iter().filter(unbound) {
+            let text = format!(
+                "proxy {} cannot listen at port {}: it is taken",
+                proxy.client_addr, instance.port
+            );
+            report.add(Condition::Degraded, instances::about(topology, instance.id(), text));
+        }
+    }
+    let own_port =
+        topology.instance(topology.own_instance()).map(|it| it.port).filter(|port| *port > 0);
+    let own = |uri: &String| own_port.map_or_else(|| uri.clone(), |port| with_port(uri, port));
+    let uris: Vec<_> = uris.iter().map(own).collect();
     // One that was silent for long is not registered any more; clients still know its address. (A proxy may
     // call itself by another name than clients do, so one is missing only if too few have its port.)
     let port = |address: &str| address.rsplit_once(':').map(|(_, port)| port.to_owned());
@@ -558,11 +575,15 @@ mod tests {
     fn a_proxy_that_started_again_is_not_missed() {
         let (mut status, mut topology) = cluster();
         topology.proxies[0].admin_addr = "proxy:9100".to_owned();
-        status.proxies.push(ProxyStatus { proxy: 1, last_seen_ms_ago: 30_000 });
+        status.proxies.push(ProxyStatus {
+            proxy: 1,
+            last_seen_ms_ago: 30_000,
+            ..Default::default()
+        });
         assert_eq!(examine(&status, &topology, &[]).findings.len(), 1);
         let again = ProxyInfo { id: 2, ..topology.proxies[0].clone() };
         topology.proxies.push(again);
-        status.proxies.push(ProxyStatus { proxy: 2, last_seen_ms_ago: 5 });
+        status.proxies.push(ProxyStatus { proxy: 2, last_seen_ms_ago: 5, ..Default::default() });
         assert_eq!(examine(&status, &topology, &[]).condition, Condition::Healthy);
     }
 
@@ -580,7 +601,11 @@ mod tests {
         assert_eq!(examine(&status, &topology, &uris).condition, Condition::Healthy);
         status.sentinels[1].seen = false;
         status.sentinels[2].waits_for = "another one".to_owned();
-        status.proxies.push(ProxyStatus { proxy: 1, last_seen_ms_ago: 9_500 });
+        status.proxies.push(ProxyStatus {
+            proxy: 1,
+            last_seen_ms_ago: 9_500,
+            ..Default::default()
+        });
         let uris = [uris[0].clone(), "rediss://default:pw@db:6380".to_owned()];
         let report = examine(&status, &topology, &uris);
         assert_eq!(report.condition, Condition::Degraded);

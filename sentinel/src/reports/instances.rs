@@ -3,11 +3,13 @@
 use holdfast_platform::config_file::to_hex;
 use holdfast_proto::ids::InstanceId;
 use holdfast_proto::instance::DEFAULT_NAME;
+pub use holdfast_proto::instance::command;
 use holdfast_proto::v1::{NodeDuty, ShardInfo, StatusReply, Topology};
 use serde::Serialize;
 
 use super::condition::examine;
 use super::{lifecycle, replica_status};
+use crate::metadata::replicas::mode_name;
 use crate::schedule::memory;
 use crate::schedule::plans::Named;
 
@@ -27,6 +29,7 @@ pub struct Summary {
     pub not_deleted: Option<String>,
     pub port: Option<u32>,
     pub plan: Option<&'static str>,
+    pub persistence: &'static str,
     pub shards: usize,
     pub replicas: u32,
     /// `None` while a shard has no primary.
@@ -60,6 +63,7 @@ impl Summary {
             not_deleted: own.map(|own| own.not_deleted.clone()).filter(|why| !why.is_empty()),
             port: own.map(|own| own.port).filter(|port| *port > 0),
             plan: Named::of(spec).map(|plan| plan.name),
+            persistence: mode_name(spec.persistence()),
             shards: topology.shards.len(),
             replicas: spec.replicas,
             keys: primaries().map(|it| Some(it?.keys)).sum(),
@@ -101,14 +105,6 @@ pub fn needs_last_backup(
         ));
     }
     Ok(is_needed)
-}
-
-/// How a command about the instance of this name begins.
-pub fn command(name: &str) -> String {
-    match name {
-        DEFAULT_NAME => "holdfast".to_owned(),
-        name => format!("holdfast --instance {name}"),
-    }
 }
 
 /// A sentence about an instance, with its name unless the topology is that instance's own.

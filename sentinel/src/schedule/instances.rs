@@ -96,7 +96,11 @@ pub fn create(
     );
     spec.settings.extend(settings.into_iter().map(|(name, value)| (name.to_owned(), value)));
     let (uuid, name) = (request.uuid.clone(), request.name.clone());
-    let (port, restore) = (request.port, model.map(|model| model.restore));
+    let former_port = model
+        .as_ref()
+        .map(|it| it.port)
+        .filter(|port| request.port == 0 && check_port(topology, *port).is_ok());
+    let (port, restore) = (former_port.unwrap_or(request.port), model.map(|model| model.restore));
     let instance =
         Some(v1::Instance { uuid, name, spec: Some(spec), port, restore, ..Default::default() });
     let shards = shards

@@ -10,6 +10,8 @@ use std::collections::HashMap;
 pub struct Model {
     pub spec: v1::ClusterSpec,
     pub restore: v1::Restore,
+    /// Which the new one has too, if it is free: that of a deleted one that comes back under its name.
+    pub port: u32,
 }
 
 impl Model {
@@ -39,6 +41,7 @@ impl Model {
             |name: &str, uuid: &[u8]| name == from || to_hex(uuid).eq_ignore_ascii_case(from);
         let model = |name: &str, uuid: &[u8], spec: Option<&v1::ClusterSpec>| Self {
             spec: spec.cloned().unwrap_or_default(),
+            port: 0,
             restore: v1::Restore {
                 source: uuid.to_vec().into(),
                 source_name: name.to_owned(),
@@ -71,6 +74,9 @@ impl Model {
             )
         })?;
         let mut model = model(&gone.name, &gone.uuid, gone.spec.as_ref());
+        if gone.name == request.name {
+            model.port = gone.port;
+        }
         if !is_past {
             model.restore.backup.clone_from(&gone.last_backup);
         }

@@ -1,7 +1,7 @@
 //! What the tasks of a sentinel share: the core behind a lock that nobody keeps while he waits, and
 //! the means to carry out its effects.
 
-use holdfast_proto::ids::{NodeId, SentinelId, ShardId};
+use holdfast_proto::ids::{NodeId, ProxyId, SentinelId, ShardId};
 use std::collections::BTreeMap;
 use std::error::Error as _;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -61,6 +61,8 @@ pub(crate) struct Sentinel {
     pub(crate) is_behind: watch::Sender<bool>,
     /// Held during a drill, which takes much of a node's memory.
     pub(crate) drilling: tokio::sync::Mutex<()>,
+    /// As each proxy has said last.
+    pub(crate) unbound_ports: Mutex<BTreeMap<ProxyId, Vec<u32>>>,
     observer: Mutex<Observer>,
     /// See [`Self::step_soon`].
     queued: Mutex<Vec<Input>>,
@@ -95,6 +97,7 @@ impl Sentinel {
             drilling: Default::default(),
             reminder: Reminder::default(),
             is_behind: watch::Sender::new(false),
+            unbound_ports: Mutex::default(),
             queued: Mutex::default(),
             operators: Mutex::default(),
             last_ticket: AtomicU64::new(0),

@@ -304,7 +304,8 @@ impl Group {
         }
     }
 
-    pub(crate) fn tick(&mut self, now: Duration, shell: &Shell, retired: &Ranges) {
+    /// For `count` ticks, of which the replica gets one.
+    pub(crate) fn tick(&mut self, now: Duration, count: u32, shell: &Shell, retired: &Ranges) {
         self.replica.keep_next_index(self.executing.has_batch());
         self.replica.tick(now);
         self.fit_log(now, &shell.node.room);
@@ -319,7 +320,7 @@ impl Group {
         }
         if self.leads {
             self.pacing.follow(self.shared.raft_id, &self.replica.membership());
-            self.look_at_followers(now, shell);
+            self.look_at_followers(now, count, shell);
             self.look_at_disks(now, shell);
             self.look_at_reads();
             self.look_at_stall(now, shell);
@@ -330,7 +331,7 @@ impl Group {
         if self.serves {
             // Not the beginning of this turn: the process may have been paused since.
             self.follow_clock(clock::monotonic(), shell);
-            self.retire(retired);
+            self.retire(count, retired);
         }
         if !self.catch_up.is_over() {
             self.catch_up.look(now, &self.replica.status());
@@ -381,9 +382,9 @@ impl Group {
     }
 
     /// Publishes how far the others are, for INFO and metrics.
-    fn look_at_followers(&mut self, now: Duration, shell: &Shell) {
-        if self.followers_in > 0 {
-            self.followers_in -= 1;
+    fn look_at_followers(&mut self, now: Duration, ticks: u32, shell: &Shell) {
+        if self.followers_in >= ticks {
+            self.followers_in -= ticks;
             return;
         }
         self.followers_in = FOLLOWERS_EVERY_TICKS - 1;
@@ -417,8 +418,8 @@ impl Group {
     }
 
     /// Every primary proposes all retirements anew: they do nothing the second time.
-    fn retire(&mut self, retired: &Ranges) {
-        self.ticks_serving = self.ticks_serving.saturating_add(1);
+    fn retire(&mut self, ticks: u32, retired: &Ranges) {
+        self.ticks_serving = self.ticks_serving.saturating_add(ticks);
         if self.ticks_serving < RETIRE_AFTER_TICKS {
             return;
         }

@@ -88,8 +88,8 @@ impl Service {
         let (mut view, outdated) = {
             let observer = self.sentinel.observer();
             // A leader that has only begun would take the nodes for down.
-            if !observer.has_looked_around() && !topology.nodes.is_empty() {
-                return Err(Status::unavailable("this sentinel has not heard the nodes yet"));
+            if !observer.has_looked_around() || topology.shards.is_empty() {
+                return Err(Status::unavailable("the sentinels have not heard enough nodes yet"));
             }
             (observer.view().clone(), observer.sentinel_without_instances())
         };
@@ -117,6 +117,7 @@ impl Service {
         let command = Command::DeleteInstance(DeleteInstance {
             uuid: request.uuid,
             after_backup: request.after_backup,
+            undoes_creation: request.undoes_creation,
         });
         self.propose_for(request.author, command).await.map(drop)
     }

@@ -409,6 +409,7 @@ impl Api for Service {
         }
         let known = topology.proxies.iter().any(|proxy| proxy.id == id);
         self.sentinel.step(Input::Proxy(ProxyId(id)));
+        self.sentinel.note_unbound_ports(ProxyId(id), request.unbound_ports);
         self.sentinel.sight.certificates.note_proxy(id, request.tls, request.clients_expiry_s);
         self.instances.default().traffic().hear(clock::monotonic(), ProxyId(id), request.traffic);
         for (instance, traffic) in request.instance_traffic {

@@ -2,6 +2,8 @@
 
 use holdfast_platform::clock;
 use holdfast_platform::mtls::Role;
+use holdfast_platform::sync::lock;
+use holdfast_proto::ids::ProxyId;
 use holdfast_proto::v1;
 
 use crate::health::verdict::Verdict;
@@ -67,6 +69,12 @@ impl Sentinel {
         nodes.collect()
     }
 
+    pub(crate) fn note_unbound_ports(&self, proxy: ProxyId, ports: Vec<u32>) {
+        let (topology, mut known) = (self.group.published().topology, lock(&self.unbound_ports));
+        known.insert(proxy, ports);
+        known.retain(|id, _| topology.proxies.iter().any(|it| it.id() == *id));
+    }
+
     /// Those that the leader has heard of, or waits for since it leads.
     pub(crate) fn proxy_statuses(&self) -> Vec<v1::ProxyStatus> {
         let (now, observer) = (clock::monotonic(), self.observer());
@@ -74,7 +82,9 @@ impl Sentinel {
         let status = |proxy: &v1::ProxyInfo| {
             let silent = now.saturating_sub(observer.proxy_heard(proxy.id())?);
             let last_seen_ms_ago = silent.as_millis() as u64;
-            Some(v1::ProxyStatus { proxy: proxy.id, last_seen_ms_ago })
+            let unbound_ports =
+                lock(&self.unbound_ports).get(&proxy.id()).cloned().unwrap_or_default();
+            Some(v1::ProxyStatus { proxy: proxy.id, last_seen_ms_ago, unbound_ports })
         };
         proxies.filter_map(status).collect()
     }

@@ -128,9 +128,10 @@ fn needs_storing(
     value: &str,
 ) -> Result<bool, String> {
     let mode = base.persistence();
+    let holdfast = holdfast_proto::instance::command(base.topology.own_name());
     let needs_mode = |wanted: &str| {
         Err(format!(
-            "only the operator may change the persistence mode: `holdfast plan set --persistence {wanted}`"
+            "only the operator may change the persistence mode: `{holdfast} plan set --persistence {wanted}`"
         ))
     };
     match (parameter.name, value) {
@@ -149,7 +150,7 @@ fn needs_storing(
         _ => match parameter.scope {
             Scope::Cluster | Scope::Hint => Ok(true),
             Scope::Operator => {
-                Err("only the operator may change it: `holdfast parameters set`".to_owned())
+                Err(format!("only the operator may change it: `{holdfast} parameters set`"))
             }
             Scope::Fixed => Err("can't set immutable config".to_owned()),
         },
