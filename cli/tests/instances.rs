@@ -301,8 +301,16 @@ async fn an_instance_is_cloned_and_comes_back_after_its_deletion() {
     let uri = create(&cluster, "shop --memory 24mb --shards 2").await;
     ask(&cluster, "--instance shop parameters set timeout=700 backup-log-interval=1").await;
     let mut shop = open(&cluster, &uri).await;
-    crate::content::populate(&mut shop).await;
-    reply(&mut shop, "MSET key:1 a key:2 b key:3 c key:4 d").await;
+    populate(&mut shop).await;
+    for line in [
+        "SADD set a",
+        "HSET hash a 1",
+        "ZADD zset 1 a",
+        "XADD stream 1-1 a 1",
+        "XGROUP CREATE stream group 0",
+    ] {
+        reply(&mut shop, line).await;
+    }
     let early = content(&mut shop).await;
     let moment = clock::wall_ms();
     soon("the moment has passed", async || clock::wall_ms() > moment + 100).await;
