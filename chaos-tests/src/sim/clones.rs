@@ -58,6 +58,8 @@ impl World {
                 None => continue,
                 Some(Step::Propose(command)) => command,
                 Some(Step::FindOrigin(restore)) => {
+                    let shards = topology.shards.iter().filter(|it| it.instance == instance.id);
+                    shards.for_each(|shard| self.oracle.cloned(shard.id()));
                     let keys = self.clones.stored_keys.get(&restore.backup);
                     self.clones.expected_keys.extend(keys.map(|keys| (instance.id(), *keys)));
                     let found = self.clones.backups.find_origin(&restore.backup);

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use holdfast_consensus::state::Entry;
-use holdfast_consensus::{Committed, EntryKind};
+use holdfast_consensus::{Committed, EntryKind, StoredState};
 use holdfast_proto::frame::{
     BATCH_HEADER_LEN, BatchHeader, RECORD_HEADER_LEN, RecordHeader, SetAside,
 };
@@ -50,6 +50,7 @@ struct Shard {
     /// From an entry of which a record was set aside to the one that says so: who had executed it, and was not
     /// to, has another state there.
     overruled: Vec<std::ops::Range<u64>>,
+    is_cloned: bool,
     /// The greatest batch time.
     time_ms: u64,
     /// Where each replica's executor stands.
@@ -263,6 +264,11 @@ impl Oracle {
         }
     }
 
+    /// The shard begins with a stored state.
+    pub fn cloned(&mut self, shard: ShardId) {
+        self.shards.entry(shard).or_default().is_cloned = true;
+    }
+
     /// An executor was given a state to load, which only ever holds what is committed.
     pub fn restored(&mut self, shard: ShardId, id: RaftId, recovery: u64, index: LogIndex) {
         let known = self.shards.entry(shard).or_default();
@@ -272,7 +278,8 @@ impl Oracle {
             return;
         }
         let newest = known.committed.keys().next_back().copied().unwrap_or(0);
-        if index.0 > newest.max(1) {
+        let first = if known.is_cloned { StoredState::ORIGIN } else { StoredState::GENESIS };
+        if index.0 > newest.max(first.0) {
             let text = format!("{shard}: replica {id} loads {index}, committed is {newest}");
             self.report("a checkpoint holds what is committed", text);
         }
