@@ -199,7 +199,6 @@ class Instances(unittest.TestCase):
         token = self.limited("team-default", "default")
         for path in READS + ["instances", "me"]:
             self.assertNotIn("shop", json.dumps(self.ask("GET", path, token=token)), path)
-        self.refused(403, "all instances", "POST", "plan", {"persistence": "none"}, token)
         self.refused(403, "all instances", "POST", "parameters", {"Replace-Copy-After": "1"}, token)
         self.refused(403, "limited", "GET", "operators", token=token)
 

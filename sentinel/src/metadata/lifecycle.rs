@@ -213,7 +213,7 @@ impl Metadata {
         let text = format!(
             "the backups of the deleted instance {name} have had their time, and were removed{rest}"
         );
-        self.event("backups-removed", 0, 0, text);
+        self.event("instance-pruned", 0, 0, text);
         Outcome::Done
     }
 }

@@ -25,8 +25,8 @@ use crate::reports::condition::{examine, hosts};
 /// Entries of the slow log and of the history in one answer, if nothing is said.
 const ENTRIES: u64 = 200;
 
-/// The kinds of the events among `default`'s that name other instances, or operators.
-const OF_THE_INSTALLATION: [&str; 3] = ["instance-created", "instance-deleted", "operators"];
+/// How the kinds of the events among `default`'s begin that name other instances, or operators.
+const OF_THE_INSTALLATION: [&str; 2] = ["instance-", "operators"];
 
 pub(super) fn of_the_caller() -> Router {
     Router::new().route("/me", get(me)).route("/instances", get(super::instances::list))
@@ -105,7 +105,8 @@ async fn events(Extension(desk): Extension<Arc<Desk>>, RawQuery(query): RawQuery
     let after = number(query.as_deref(), "after")?.unwrap_or(0);
     let report = |event| reports::event(&reports::named_event(&topology, event));
     let is_shown = |event: &&Event| {
-        !desk.caller.is_limited() || !OF_THE_INSTALLATION.contains(&event.kind.as_str())
+        !desk.caller.is_limited()
+            || !OF_THE_INSTALLATION.iter().any(|kind| event.kind.starts_with(kind))
     };
     Ok(json(&metadata.events_after(after, last).filter(is_shown).map(report).collect::<Vec<_>>()))
 }
