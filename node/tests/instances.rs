@@ -6,6 +6,7 @@ use crate::common::{CLUSTER, Client, Cluster, Link, SECRET, wait_until};
 use bytes::BytesMut;
 use holdfast_backup::StoreConfig;
 use holdfast_node::Config;
+use holdfast_platform::clock;
 use holdfast_platform::config_file::{ConfigFile as _, to_hex};
 use holdfast_proto::frame::push::{Message, Registration, Topic};
 use holdfast_proto::frame::{Request, Response};
@@ -204,7 +205,8 @@ fn back_up(cluster: &Cluster, instances: &[(u32, &str)], keep: Option<v1::KeepBa
         parts.iter().all(Option::is_some)
     });
     for (part, &(instance, id)) in parts.into_iter().flatten().zip(instances) {
-        let (slots, begun_ms) = (cluster.topology.shards[0].slots.clone(), part.time_ms);
+        // Not the checkpoint's time: two backups of an idle shard share one checkpoint.
+        let (slots, begun_ms) = (cluster.topology.shards[0].slots.clone(), clock::wall_ms());
         let parts = vec![v1::BackupPart { slots, ..part }];
         let backup =
             v1::Backup { id: id.to_owned(), parts, begun_ms, due_ms: 1, ..Default::default() };
