@@ -32,7 +32,7 @@ use holdfast_backup::origin::Share;
 use holdfast_consensus::kind::TIMEOUT_NOW;
 use holdfast_consensus::log::damaged::stored_replicas;
 use holdfast_consensus::log::memory::MemoryStore;
-use holdfast_consensus::log::side_record::Decision;
+use holdfast_consensus::log::side_record::{Decision, SyncedTo};
 use holdfast_consensus::log::writer::{LogQueue, SharedSideRecord};
 use holdfast_consensus::{
     Committed, LogReader, LogStore, LogWrite, ReplicaConfig, Role, StoredState,
@@ -92,7 +92,17 @@ impl ReplicaDisk for Disk {
     }
 
     fn write_log(&self, write: LogWrite) -> anyhow::Result<()> {
-        Ok(self.store.clone().write(&[write], true)?)
+        let (shard, begins_log, mut store) =
+            (write.shard, write.reset.is_some(), self.store.clone());
+        store.write(&[write], true)?;
+        // As the log writer does: a loss of power must find the group.
+        if begins_log
+            && let Some(StoredState { raft_id, last: (index, term), .. }) = store.load(shard)?
+            && let Some(side) = &mut *lock(&self.side)
+        {
+            side.update(&[(shard, SyncedTo { raft_id, index, term })].into())?;
+        }
+        Ok(())
     }
 
     fn decide(&self, shard: ShardId, raft_id: RaftId, stored: Option<&StoredState>) -> Decision {
