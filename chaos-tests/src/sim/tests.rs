@@ -155,6 +155,11 @@ fn a_node_syncs_its_log_before_it_records_what_is_there() {
     assert_eq!(run_caught(&PlanKind::Moves.plan(1_799_036_700_056), false).violation, None);
 }
 
+#[test]
+fn a_clone_that_loses_power_in_its_first_second_is_recovered() {
+    assert_eq!(run_caught(&PlanKind::Instances.plan(810_441), false).violation, None);
+}
+
 /// Its node is drained. It has answered a deadly record, and leads again before the sentinels have recorded its vote.
 #[test]
 fn a_learner_that_leads_is_not_dropped() {
