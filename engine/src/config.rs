@@ -1,7 +1,7 @@
 //! What an engine is made with.
 
 use crate::types::PACKED_MAX;
-use holdfast_proto::parameters::ClusterSettings;
+use holdfast_proto::parameters::{ClusterSettings, DATABASES_MAX};
 
 /// Settings of an engine. All replicas of a shard must have the same: they decide results.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,6 +37,8 @@ pub struct EngineLimits {
     pub hll_sparse_max_bytes: usize,
     /// What a script may hold, bytes: strings, tables, functions and all that makes them up.
     pub script_memory_max: usize,
+    /// Databases are added until there are so many; none is ever removed. From format version 36 on.
+    pub databases_min: u16,
 }
 
 /// The most that a script may ever hold.
@@ -69,6 +71,7 @@ impl EngineLimits {
         stream_node_max_entries: 100,
         hll_sparse_max_bytes: 3000,
         script_memory_max: SCRIPT_MEMORY_MAX,
+        databases_min: 0,
     };
 
     /// What the cluster's settings ask for. `smallest_node`: its bytes of memory, if that is known.
@@ -97,15 +100,22 @@ impl EngineLimits {
                 (0, _) => SCRIPT_MEMORY_MAX,
                 (bytes, _) => bytes,
             },
+            databases_min: 0,
         };
         // As the log will have them.
         Self::from_bytes(&limits.to_bytes()).expect("they were just written")
     }
 
-    /// As records, checkpoints and digests have them. The memory of scripts is left out unless it is lower than it ever was.
+    /// As records, checkpoints and digests have them. The last two are left out as far as they have their defaults.
     pub fn to_bytes(&self) -> Vec<u8> {
-        let lower = Some(self.script_memory_max).filter(|bytes| *bytes < SCRIPT_MEMORY_MAX);
-        let limits = self.clone().fields().map(|limit| *limit).into_iter().chain(lower);
+        let last = [self.script_memory_max, self.databases_min.into()];
+        let written = match last {
+            [(SCRIPT_MEMORY_MAX..), 0] => 0,
+            [_, 0] => 1,
+            _ => 2,
+        };
+        let limits = self.clone().fields().map(|limit| *limit).into_iter();
+        let limits = limits.chain(last.into_iter().take(written));
         limits.flat_map(|limit| u32::try_from(limit).unwrap_or(u32::MAX).to_le_bytes()).collect()
     }
 
@@ -115,10 +125,11 @@ impl EngineLimits {
         for (place, limit) in bytes.as_chunks::<4>().0.iter().zip(limits.fields()) {
             *limit = u32::from_le_bytes(*place) as usize;
         }
-        if let Some(place) = rest.first_chunk() {
-            let bytes = u32::from_le_bytes(*place) as usize;
-            limits.script_memory_max = bytes.clamp(SCRIPT_MEMORY_MIN, SCRIPT_MEMORY_MAX);
+        let mut last = rest.as_chunks::<4>().0.iter().map(|place| u32::from_le_bytes(*place));
+        if let Some(bytes) = last.next() {
+            limits.script_memory_max = (bytes as usize).clamp(SCRIPT_MEMORY_MIN, SCRIPT_MEMORY_MAX);
         }
+        limits.databases_min = last.next().map_or(0, |count| count.min(DATABASES_MAX) as u16);
         for entries in [
             &mut limits.hash_max_listpack_entries,
             &mut limits.set_max_intset_entries,

@@ -18,7 +18,8 @@ use holdfast_proto::level::{Versioned, can_read};
 ///
 /// 35: [`EXECUTE_FIRST`], the oldest of which entries are applied.
 ///
-/// 36: transactions over shards. Their steps, their section of checkpoints and `MRESTORE` are new.
+/// 36: transactions over shards. Their steps, their section of checkpoints and `MRESTORE` are new. Databases can be
+/// added, and `RESTORE` takes the payloads of more servers.
 pub const LEVEL: u16 = 36;
 
 /// A log entry of a format version that this build does not apply.

@@ -167,6 +167,8 @@ const BYTES_MAX: u64 = i64::MAX as u64;
 pub const PACKED_ENTRIES_MAX: i64 = 1024;
 /// Likewise the longest element, bytes.
 const PACKED_VALUE_MAX: u64 = 4096;
+/// Of one instance.
+pub const DATABASES_MAX: u32 = 1024;
 
 settings! {
     /// Channels of users that are made without a word about them.
@@ -235,8 +237,8 @@ settings! {
     lease_reads: bool = operator("lease-reads", Kind::Bool, "yes");
     /// What nodes and proxies log; `notice`: what their configuration files say.
     loglevel: LogLevel = cluster("loglevel", Choice(LogLevel::NAMES), "notice");
-    /// Databases that clients may use; 0: all that the cluster was founded with.
-    max_databases: u32 = operator("max-databases", Integer(0, 1024), "0");
+    /// Databases that clients may use; 0: all. If it is set to more than there are, they are added for good.
+    max_databases: u32 = operator("max-databases", Integer(0, DATABASES_MAX as i64), "0");
     /// Clients of each proxy; if it is not set, by its configuration file.
     maxclients: Option<usize> = cluster("maxclients", Integer(1, u32::MAX as i64), "10000");
     /// Bytes of all shards' data; 0: no limit.
@@ -312,9 +314,14 @@ impl ClusterSpec {
     /// How many of the databases clients may use.
     pub fn databases_for_clients(&self, settings: &ClusterSettings) -> u32 {
         match settings.max_databases {
-            0 => self.databases,
-            limit => limit.min(self.databases),
+            0 => self.all_databases(),
+            limit => limit.min(self.all_databases()),
         }
+    }
+
+    /// How many may have keys, with those that are withheld from clients.
+    pub fn all_databases(&self) -> u32 {
+        self.databases.max(self.raised_databases)
     }
 }
 

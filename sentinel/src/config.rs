@@ -235,6 +235,7 @@ impl Config {
             // Only that of the sentinel which founds the cluster is taken.
             hash_seed: random::number(),
             memory_shares: 0,
+            raised_databases: 0,
             instance: 0,
         }
     }

@@ -38,7 +38,7 @@ struct What {
     /// What all shards together may have, such as `512mb` or `4gb`.
     #[arg(long, value_name = "SIZE", value_parser = bytes)]
     memory: Option<u64>,
-    /// How many databases clients may use; at most those that the cluster was created with.
+    /// How many databases clients may use, up to 1,024.
     #[arg(long, value_parser = count)]
     databases: Option<u32>,
     /// When writes reach the disk: none, rdb, aof-everysec, aof-always.
@@ -163,7 +163,7 @@ fn show(cluster: &ClusterArgs, status: &StatusReply, spec: &ClusterSpec) {
     say!("replicas     {}", spec.replicas);
     say!("memory       {}", plans::memory_text(settings.maxmemory));
     say!("persistence  {}", mode_name(spec.persistence()));
-    say!("databases    {databases} of {}", spec.databases);
+    say!("databases    {databases}");
     say!("backups      {}", plans::kept_text(days));
     for shard in status.copies.iter().filter(|shard| !shard.progress.is_empty()) {
         say!(

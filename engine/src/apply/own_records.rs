@@ -47,6 +47,8 @@ impl Engine {
             }
             RecordOp::SetLimits => {
                 if let Some(limits) = EngineLimits::from_bytes(body) {
+                    self.cfg.databases = self.cfg.databases.max(limits.databases_min);
+                    self.space.add_databases(self.cfg.databases);
                     self.cfg.limits = limits;
                 }
             }

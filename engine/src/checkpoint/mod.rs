@@ -289,6 +289,12 @@ impl Checkpoint {
         }
     }
 
+    /// There is one more database. Like a flushed one, it has nothing from the beginning.
+    pub(crate) fn added(&mut self, db: u16) {
+        self.origins.push(db);
+        self.flushed.push(true);
+    }
+
     /// Two databases have traded their numbers.
     pub(crate) fn swapped(&mut self, a: u16, b: u16) {
         self.origins.swap(a.into(), b.into());
@@ -344,8 +350,8 @@ impl Checkpoint {
         }
         for (db, data) in space.dbs.iter().enumerate() {
             let keys = data.slot(slot.index()).map_or(0, |keys| keys.entries.len());
-            if keys >= COUNTED_KEYS_MIN {
-                let origin = self.origins[db];
+            let origin = self.origins[db];
+            if keys >= COUNTED_KEYS_MIN && !self.flushed[usize::from(origin)] {
                 sections::write_slot_size(slot, origin, keys, &mut self.pending);
             }
         }

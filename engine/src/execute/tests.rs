@@ -28,6 +28,30 @@ fn a_checkpoint_is_whole_after_any_number_that_were_given_up() {
 
 /// Trimming goes by whole nodes, so the limits come from the log and outlast restarts.
 #[test]
+fn databases_are_added_for_good_also_during_a_checkpoint() {
+    let mut client = Client::new();
+    let set_min = |client: &mut Client, databases_min| {
+        let limits = EngineLimits { databases_min, ..EngineLimits::REDIS };
+        client.own(RecordOp::SetLimits, 0, &limits.to_bytes());
+    };
+    client.run("SET old 1");
+    assert!(client.run("MOVE old 20").starts_with("-ERR"));
+    client.shard.engine.checkpoint_begin();
+    set_min(&mut client, 21);
+    assert_eq!(client.run("MOVE old 20"), ":1\r\n");
+    (0..2000).for_each(|number| drop(client.run(&format!("SET {{a}}{number} 1"))));
+    client.run("SWAPDB 0 19");
+    client.run("FLUSHDB");
+    let mut file = Vec::new();
+    while client.shard.engine.checkpoint_step(1 << 20, &mut file) == crate::CheckpointStep::More {}
+    let before = crate::Engine::load(crate::EngineConfig::default(), &file[..]).unwrap();
+    assert_eq!((before.config().databases, before.key_count(0)), (16, 1));
+    set_min(&mut client, 0);
+    client.restart();
+    assert_eq!([19, 20].map(|db| client.shard.engine.key_count(db)), [2000, 1]);
+}
+
+#[test]
 fn limits_of_encodings_are_replicated() {
     let mut client = Client::new();
     let limits = EngineLimits {

@@ -532,6 +532,14 @@ impl Keyspace {
         (self.eviction, random)
     }
 
+    /// Until there are `count`.
+    pub(crate) fn add_databases(&mut self, count: u16) {
+        for db in self.dbs.len() as u16..count {
+            self.dbs.push(Db::default());
+            self.checkpoint.iter_mut().for_each(|checkpoint| checkpoint.added(db));
+        }
+    }
+
     /// Two databases trade their contents. Signalling that is the caller's part.
     pub(crate) fn swap(&mut self, a: u16, b: u16) {
         self.note_everything();

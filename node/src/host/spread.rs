@@ -70,6 +70,9 @@ impl Limits {
                 let _ = settings.take(spec);
             }
             *limits = EngineLimits::of_settings(settings, smallest.get(&instance).copied());
+            if let Some(spec) = topology.spec_of(instance).filter(|_| topology.has_transactions()) {
+                limits.databases_min = spec.raised_databases as u16;
+            }
         }
         node.shards.all().iter().for_each(|handle| self.propose(node, &handle.shared));
     }

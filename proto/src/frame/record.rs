@@ -42,7 +42,7 @@ pub enum RecordOp {
     /// The group goes on after it lost entries that were answered: drops all lanes and refuses their
     /// workers from now on, and changes every version that WATCH compares. Empty body. Worker 0.
     Recover = 9,
-    /// Encodings or scripts have other limits from now on. Body: the limits as the engine writes them. Worker 0.
+    /// Encodings or scripts have other limits from now on, or there are more databases. Body: the limits as the engine writes them. Worker 0.
     SetLimits = 10,
     /// A record is not to be executed, on any replica: it ended those that tried. Alone in its entry, which
     /// [`sets_aside`] knows. Body: [`SetAside`]. Worker 0.

@@ -116,7 +116,7 @@ impl Base {
 
     /// Number of logical databases.
     pub(super) fn databases(&self) -> u32 {
-        match self.topology.spec.as_ref().map_or(0, |spec| spec.databases) {
+        match self.topology.spec.as_ref().map_or(0, |spec| spec.all_databases()) {
             0 => 16,
             databases => databases,
         }

@@ -242,7 +242,7 @@ impl Conductor {
         let nodes: Vec<NodeId> =
             view.nodes.keys().copied().filter(|node| view.is_live(*node)).collect();
         let node = attempt.choose(&nodes, view)?;
-        let databases = view.topology.spec.as_ref().map_or(0, |spec| spec.databases);
+        let databases = view.topology.spec.as_ref().map_or(0, v1::ClusterSpec::all_databases);
         let mut backup = backup.clone();
         for part in &mut backup.parts {
             part.tail = self.tails.get(&ShardId(part.shard)).cloned();

@@ -418,6 +418,10 @@ impl Metadata {
                 }
                 spec.password = value;
             } else {
+                if name == "max-databases" {
+                    let count = value.parse().ok().filter(|count| *count > spec.all_databases());
+                    spec.raised_databases = count.unwrap_or(spec.raised_databases);
+                }
                 spec.settings.insert(name, value);
             }
         }

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use holdfast_proto::ids::{NodeId, ShardId};
-use holdfast_proto::parameters::ClusterSettings;
+use holdfast_proto::parameters::{ClusterSettings, DATABASES_MAX};
 use holdfast_proto::v1;
 use holdfast_proto::v1::{
     DrainNodeReply, NodeDuty, PersistenceMode, ReplicaRole, SetPlanReply, SetPlanRequest,
@@ -286,12 +286,12 @@ fn limit_databases(
     count: u32,
     reply: &mut SetPlanReply,
 ) {
-    if count > spec.databases {
-        let text = format!(
-            "the cluster was created with {} databases: for more, restore a backup into a new one",
-            spec.databases
-        );
-        return reply.obstacles.push(text);
+    if count > DATABASES_MAX {
+        return reply.obstacles.push(format!("there can be at most {DATABASES_MAX} databases"));
+    }
+    if count > spec.all_databases() && !view.topology.has_transactions() {
+        let text = "databases can be added once the upgrade is over: see `holdfast status`";
+        return reply.obstacles.push(text.to_owned());
     }
     let present = spec.databases_for_clients(&ClusterSettings::of(spec));
     for shard in view.topology.shards.iter().filter(|_| count < present) {

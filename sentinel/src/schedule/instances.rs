@@ -80,7 +80,7 @@ pub fn create(
             v1::PersistenceMode::Unspecified => like.unwrap_or(first).persistence,
             mode => mode.into(),
         },
-        databases: first.databases,
+        databases: like.map_or(0, v1::ClusterSpec::all_databases).max(first.databases),
         password: request.password.clone(),
         settings: model.as_ref().map_or_else(|| first_settings(first), Model::settings),
         ..Default::default()

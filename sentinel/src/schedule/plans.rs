@@ -129,9 +129,8 @@ impl Wanted {
             wanted.memory_bytes = if bytes == u64::MAX { 0 } else { bytes >> 20 << 20 };
         }
         if databases == 0 {
-            let founded = topology.spec.as_ref().map_or(0, |spec| spec.databases);
-            wanted.databases =
-                if plan.databases == 0 { founded } else { founded.min(plan.databases) };
+            let all = topology.spec.as_ref().map_or(0, v1::ClusterSpec::all_databases);
+            wanted.databases = if plan.databases == 0 { all } else { all.min(plan.databases) };
         }
         Ok(wanted)
     }
@@ -181,7 +180,7 @@ impl Wanted {
             settings.push(("maxmemory", self.memory_bytes.to_string()));
         }
         if ![0, spec.databases_for_clients(&present)].contains(&self.databases) {
-            let limit = if self.databases == spec.databases { 0 } else { self.databases };
+            let limit = if self.databases == spec.all_databases() { 0 } else { self.databases };
             settings.push(("max-databases", limit.to_string()));
         }
         let set = |settings: Vec<(&str, String)>| {
@@ -320,7 +319,8 @@ mod tests {
         assert!(obstacles(&view, evicting()).contains("does not say"));
         let databases = |databases| v1::SetPlanRequest { databases, ..Default::default() };
         assert_eq!(obstacles(&view, databases(16)), "");
-        assert!(obstacles(&view, databases(17)).contains("created with 16"));
+        assert!(obstacles(&view, databases(17)).contains("once the upgrade is over"));
+        assert!(obstacles(&view, databases(1025)).contains("at most 1024"));
     }
 
     #[test]

@@ -97,7 +97,7 @@ pub(crate) async fn run(args: &RestoreArgs, cluster: &ClusterArgs) -> anyhow::Re
     let target = Arc::new(Target::unrestricted(cluster)?);
     check_databases(&state, &spec)?;
     let offered = spec.databases_for_clients(&settings);
-    if offered < spec.databases {
+    if offered < spec.all_databases() {
         eprintln!(
             "holdfast: clients may use {offered} databases; keys of later ones are restored, and seen after `holdfast plan set --databases`"
         );
@@ -188,10 +188,10 @@ pub(crate) async fn run(args: &RestoreArgs, cluster: &ClusterArgs) -> anyhow::Re
 fn check_databases(state: &State, spec: &v1::ClusterSpec) -> anyhow::Result<()> {
     if let Some(backup) = state.backup.as_ref() {
         ensure!(
-            backup.databases <= spec.databases,
-            "the backup has {} databases, this cluster only {}",
+            backup.databases <= spec.all_databases(),
+            "the backup has {0} databases, this cluster only {1}: run `holdfast plan set --databases {0}`",
             backup.databases,
-            spec.databases
+            spec.all_databases()
         );
     }
     Ok(())

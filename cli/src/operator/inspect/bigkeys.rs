@@ -58,7 +58,7 @@ impl Found {
 }
 
 pub(crate) async fn run(args: &BigkeysArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
-    let databases = present_spec(cluster).await?.databases.max(1);
+    let databases = present_spec(cluster).await?.all_databases().max(1);
     let mut connection = cluster.connect().await?;
     let mut found = Found::default();
     let bar = ProgressBar::new_spinner();

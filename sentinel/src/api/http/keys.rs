@@ -29,7 +29,7 @@ pub(super) async fn slot(
     let key = parameter(query.as_deref(), "key").ok_or_else(|| Problem::bad("key is missing"))?;
     let (key, spec) = (keys::parse(&key), desk.spec());
     let database = u16::try_from(number(query.as_deref(), "database")?.unwrap_or(0)).ok();
-    let database = database.filter(|database| u32::from(*database) < spec.databases);
+    let database = database.filter(|database| u32::from(*database) < spec.all_databases());
     let database = database.ok_or_else(|| Problem::bad("there is no such database"))?;
     let rules = spec.settings.get(placement::SETTING).map_or("", String::as_str);
     let placement = Placement::parse(rules).map_err(Problem::unavailable)?;
