@@ -127,7 +127,8 @@ fn store(ctx: &mut Ctx<'_>, key: &[u8], entry: Entry) {
 fn unpack(ctx: &mut Ctx<'_>, payload: &[u8], taken: usize) -> Result<Value, CommandError> {
     let ahead_ms = ctx.keys.clock_ahead_ms();
     let room = unpack_room(ctx).saturating_sub(taken);
-    payload::read_within(payload, ahead_ms, ctx.limits, room).map_err(payload_error)
+    let level = ctx.keys.space().level;
+    payload::read_within(payload, level, ahead_ms, ctx.limits, room).map_err(payload_error)
 }
 
 /// The value, and the bytes of the list. Once the checksum fits, the list is used up as it is read, whatever comes of it: a node
@@ -139,7 +140,7 @@ fn join(ctx: &mut Ctx<'_>, key: &[u8], last: &[u8]) -> Result<(Value, usize), Co
     let mut check = payload::Check::new(counted + last.len());
     visit_pieces(ctx, key, |piece| check.add(piece))?;
     check.add(last);
-    let body = check.end().map_err(payload_error)?;
+    let body = check.end(ctx.keys.space().level).map_err(payload_error)?;
     let pieces: Box<dyn Iterator<Item = Vec<u8>>> =
         if let Some((Value::List(mut list), _)) = ctx.keys.take(key) {
             ctx.keys.notify(EventClasses::GENERIC, "del", key);
@@ -202,9 +203,10 @@ fn payload_error(error: rdb::Error) -> CommandError {
             CommandError::Owned(format!("ERR restoring {what} is not supported yet"))
         }
         rdb::Error::NoRoom => CommandError::Text(OUT_OF_MEMORY),
-        rdb::Error::Io(_) | rdb::Error::Truncated | rdb::Error::Corrupt(_) => {
-            CommandError::Text("ERR Bad data format")
-        }
+        rdb::Error::Io(_)
+        | rdb::Error::Truncated
+        | rdb::Error::Corrupt(_)
+        | rdb::Error::Type(_) => CommandError::Text("ERR Bad data format"),
     }
 }
 

@@ -58,11 +58,23 @@ pub(crate) struct Stream<R> {
     /// `crc` covers everything taken before `buffer[checked]`.
     checked: usize,
     crc: u64,
+    /// How many bytes came before the buffer's first.
+    passed: u64,
 }
 
 impl<R: Read> Stream<R> {
     pub(crate) fn new(reader: R) -> Self {
-        Self { reader, buffer: vec![0; READ_LEN], start: 0, end: 0, checked: 0, crc: 0 }
+        Self { reader, buffer: vec![0; READ_LEN], start: 0, end: 0, checked: 0, crc: 0, passed: 0 }
+    }
+
+    /// How many bytes were taken.
+    pub(crate) fn offset(&self) -> u64 {
+        self.passed + self.start as u64
+    }
+
+    /// What was not taken.
+    pub(crate) fn into_rest(self) -> impl Read {
+        std::io::Cursor::new(self.buffer[self.start..self.end].to_vec()).chain(self.reader)
     }
 
     /// The checksum of everything taken so far.
@@ -77,6 +89,7 @@ impl<R: Read> Stream<R> {
     fn fill(&mut self, len: usize) -> Result<(), Error> {
         self.checksum();
         self.buffer.copy_within(self.start..self.end, 0);
+        self.passed += self.start as u64;
         self.end -= self.start;
         self.start = 0;
         self.checked = 0;
@@ -120,6 +133,7 @@ impl<R: Read> Source for Stream<R> {
         self.fill(len)?;
         self.start = len;
         self.checksum();
+        self.passed += len as u64;
         let mut rest = self.buffer[len..self.end].to_vec();
         (self.start, self.end, self.checked) = (0, rest.len(), 0);
         rest.resize(self.end.max(READ_LEN), 0);
@@ -210,6 +224,9 @@ pub(crate) struct Decoder<S> {
     pub(crate) clock_ahead_ms: i64,
     /// What is read was written by an engine: a section, or a node around a long element, may be longer than any value.
     pub(crate) is_own: bool,
+    /// For a payload in a log entry of format version 35, which refuses two harmless deviations: see [`Self::packed_listpack`] and
+    /// the length of a stream.
+    pub(crate) is_strict: bool,
     pub(crate) room: Room,
     scratch: Vec<u8>,
     digits: itoa::Buffer,
@@ -221,6 +238,7 @@ impl<S: Source> Decoder<S> {
             source,
             clock_ahead_ms: 0,
             is_own: false,
+            is_strict: false,
             room: Room::ANY,
             scratch: Vec::new(),
             digits: itoa::Buffer::new(),
@@ -264,6 +282,14 @@ impl<S: Source> Decoder<S> {
         }
         self.compressed(STRING_LEN_MAX, true)?;
         Ok((&self.scratch, self.room))
+    }
+
+    /// Such a string that is a listpack, with the back lengths that are used here.
+    pub(crate) fn packed_listpack(&mut self) -> Result<(Cow<'_, [u8]>, Room), Error> {
+        let is_strict = self.is_strict;
+        let (bytes, room) = self.packed_string()?;
+        let widened = if is_strict { None } else { packed::with_wide_back_lens(bytes) };
+        Ok((widened.map_or(Cow::Borrowed(bytes), Cow::Owned), room))
     }
 
     /// As [`Self::string`], for one that is needed together with the next.

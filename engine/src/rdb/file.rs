@@ -83,6 +83,11 @@ impl FileKey {
         }
     }
 
+    /// Bytes that it takes in an engine at least.
+    pub fn memory(&self) -> usize {
+        self.entry.own_memory() + self.entry.accounted()
+    }
+
     /// The value as RESTORE takes it, not compressed.
     pub fn dump(&self) -> Vec<u8> {
         payload::write_with(self.entry.value(), &mut StringWriter::plain())
@@ -98,7 +103,7 @@ pub fn count_keys(file: impl Read) -> Result<u64, Error> {
     Ok(keys)
 }
 
-/// Reads a file of Redis up to 8.8 or of Valkey up to 9.2.
+/// Reads a file of Redis up to 8.12 or of Valkey up to 9.2.
 pub struct FileReader<'a> {
     /// Boxed, so that the decoders are compiled once, and with this crate's optimisation.
     input: Decoder<Stream<Box<dyn Read + 'a>>>,
@@ -106,8 +111,13 @@ pub struct FileReader<'a> {
     version: u16,
     database: u32,
     expires_ms: Option<u64>,
-    key: Vec<u8>,
+    /// The last key that was begun, and whether its value is still being read.
+    key: Option<(Vec<u8>, bool)>,
     ended: bool,
+    /// The modules that have stored something beside the keys, so far. Most do so whether they are used or not.
+    pub modules: Vec<String>,
+    /// Whether it has said so far that later writes are in other files: it is the base of an append-only directory.
+    pub is_base: bool,
 }
 
 impl<'a> FileReader<'a> {
@@ -116,8 +126,31 @@ impl<'a> FileReader<'a> {
         let reader: Box<dyn Read + 'a> = Box::new(reader);
         let mut input = Decoder::new(Stream::new(reader));
         let (dialect, version) = foreign::dialect(input.source.take(MAGIC_LEN)?)?;
-        let (database, expires_ms, key, ended) = (0, None, Vec::new(), false);
-        Ok(Self { input, dialect, version, database, expires_ms, key, ended })
+        Ok(Self {
+            input,
+            dialect,
+            version,
+            database: 0,
+            expires_ms: None,
+            key: None,
+            ended: false,
+            modules: Vec::new(),
+            is_base: false,
+        })
+    }
+
+    /// Where reading is, for the message of an error.
+    pub fn position(&self) -> String {
+        let (offset, database) = (self.input.source.offset(), self.database);
+        let Some((key, is_open)) = &self.key else { return format!("at byte {offset}") };
+        let key = String::from_utf8_lossy(&key[..key.len().min(200)]);
+        let place = if *is_open { "in" } else { "after" };
+        format!("at byte {offset}, {place} key {key:?} of database {database}")
+    }
+
+    /// What follows the end: commands, in an append-only file.
+    pub fn into_rest(self) -> impl Read + 'a {
+        self.input.source.into_rest()
     }
 
     /// The next item; `None` at the end, which comes only if the checksum was right.
@@ -139,21 +172,21 @@ impl<'a> FileReader<'a> {
                 opcode::AUX => {
                     let name = self.input.string()?;
                     let is_head = name == crate::checkpoint::sections::HEAD;
-                    let tells_of_log = name == b"aof-preamble" || name == b"aof-base";
+                    let tells_of_base = name == b"aof-base";
                     self.input.is_own |= is_head;
-                    if self.input.string()? == b"1" && tells_of_log {
-                        let what =
-                            "all later writes of this append-only file (import a file of SAVE)";
-                        return Ok(Some(self.unsupported(what.to_owned())));
-                    }
+                    self.is_base |= self.input.string()? == b"1" && tells_of_base;
                 }
                 opcode::FUNCTION_2 => {
                     return Ok(Some(FileItem::Library(self.input.string()?.to_vec())));
                 }
                 opcode::FUNCTION_PRE_GA => return Err(Error::NotSupported("functions")),
+                opcode::HASH_TEMPLATES => return Err(Error::NotSupported("templates of hashes")),
                 opcode::MODULE_AUX => {
                     let module = foreign::skip_module(&mut self.input)?;
-                    return Ok(Some(self.unsupported(format!("data of the module {module}"))));
+                    // A module may store before the keys and behind them.
+                    if !self.modules.contains(&module) {
+                        self.modules.push(module);
+                    }
                 }
                 KEY_METADATA if self.dialect == Dialect::Redis => {
                     foreign::skip_key_metadata(&mut self.input)?;
@@ -181,25 +214,28 @@ impl<'a> FileReader<'a> {
         Ok(true)
     }
 
-    fn read_key(&mut self, kind: u8) -> Result<FileItem, Error> {
-        self.key.clear();
-        self.key.extend_from_slice(self.input.string()?);
-        let expires_ms = self.expires_ms.take();
-        let value = match kind::of_version(kind, self.version) {
+    fn read_key(&mut self, stored_kind: u8) -> Result<FileItem, Error> {
+        let name = self.input.string()?;
+        let (key, is_open) = self.key.get_or_insert_default();
+        name.clone_into(key);
+        *is_open = true;
+        let (database, expires_ms, input) =
+            (self.database, self.expires_ms.take(), &mut self.input);
+        let unsupported =
+            |what| FileItem::Unsupported(Unsupported { database, key: key.clone(), what });
+        let item = match kind::of_version(stored_kind, self.version) {
             kind::MODULE_2 => {
-                let module = foreign::skip_module(&mut self.input)?;
-                return Ok(self.without_key(format!("a value of the module {module}")));
+                unsupported(format!("a value of the module {}", foreign::skip_module(input)?))
             }
-            kind => value::read(kind, &mut self.input, &EngineLimits::REDIS)?,
+            kind::ARRAY => foreign::skip_array(input).map(|()| unsupported("an array".into()))?,
+            kind @ (..=kind::STREAM_LISTPACKS_5 | kind::HASH_VALKEY) => {
+                let entry = Entry::new(key, value::read(kind, input, &EngineLimits::REDIS)?, None);
+                FileItem::Key(FileKey { database, expires_ms, entry })
+            }
+            _ => return Err(Error::Type(stored_kind)),
         };
-        let entry = Entry::new(&self.key, value, None);
-        Ok(FileItem::Key(FileKey { database: self.database, expires_ms, entry }))
-    }
-
-    /// The key that was just read has no place here.
-    fn without_key(&self, what: String) -> FileItem {
-        let (database, key) = (self.database, self.key.clone());
-        FileItem::Unsupported(Unsupported { database, key, what })
+        *is_open = false;
+        Ok(item)
     }
 
     fn unsupported(&self, what: String) -> FileItem {

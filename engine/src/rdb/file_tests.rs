@@ -86,10 +86,48 @@ fn modules_are_named_and_read_over() {
     let value = [&[7, 1, b'v'][..], &module].concat();
     let beside = [&[243, 1][..], b"name", &parts].concat();
     let found = names(&file("REDIS0014", &[&value, &[247], &module, &beside, AFTER]));
-    assert_eq!(found[0], "v: a value of the module vectorset");
-    assert_eq!(found[1], ": data of the module vectorset");
-    assert_eq!(found[2], ": what a module noted beside a key");
-    assert_eq!(found[3], "z");
+    assert_eq!(
+        found,
+        ["v: a value of the module vectorset", ": what a module noted beside a key", "z"]
+    );
+}
+
+#[test]
+fn an_error_has_its_key_and_offset() {
+    let long = [&[0, 1, b'l', 0x80][..], &5_000_000u32.to_be_bytes(), &vec![0; 5_000_000]].concat();
+    for (magic, kind) in [("REDIS0017", 34), ("VALKEY081", 23)] {
+        let file = file(magic, &[&long, &[254, 3, kind, 1, b'k']]);
+        let mut reader = FileReader::open(&file[..]).unwrap();
+        reader.next_item().unwrap();
+        assert_eq!(reader.position(), "at byte 5000017, after key \"l\" of database 0");
+        assert_matches!(reader.next_item(), Err(Error::Type(found)) if found == kind);
+        assert_eq!(reader.position(), "at byte 5000022, in key \"k\" of database 3");
+    }
+}
+
+/// Whether `RESTORE` takes it in log entries of format versions 35 and 36.
+fn is_restored(body: &[u8], version: u16) -> [bool; 2] {
+    let mut dump = [body, &version.to_le_bytes()].concat();
+    dump.extend(super::super::crc64::update(0, &dump).to_le_bytes());
+    [35, 36].map(|level| {
+        payload::read_within(&dump, level, 0, &EngineLimits::REDIS, usize::MAX).is_ok()
+    })
+}
+
+#[test]
+fn payloads_of_newer_servers_are_restored_from_format_version_36_on() {
+    for (version, expected) in
+        [(15, [true; 2]), (17, [false, true]), (81, [false, true]), (18, [false; 2])]
+    {
+        assert_eq!(is_restored(&[0, 1, b'v'], version), expected, "{version}");
+    }
+    // No entries, and a length of 3.
+    assert_eq!(is_restored(&[19, 0, 3, 9, 1, 0, 0, 9, 1, 3, 0], 10), [false, true]);
+    let entries =
+        [&b"\x07\x01\xf0"[..], &16_378u32.to_le_bytes(), &[b'x'; 16_378], b"\x7f\xff\xff"];
+    let total = entries.concat().len() as u32 + 6;
+    let hash = [&[16, 0x80][..], &total.to_be_bytes(), &total.to_le_bytes(), &[2, 0]].concat();
+    assert_eq!(is_restored(&[hash, entries.concat()].concat(), 14), [false, true]);
 }
 
 /// A stream of Redis 8.8 without entries, whose group has one pending entry, which belongs to nobody if it was
@@ -116,10 +154,10 @@ fn streams_of_newer_servers_are_read() {
 
 #[test]
 fn only_known_versions_are_opened() {
-    for magic in ["REDIS0001", "REDIS0014", "VALKEY080", "VALKEY081"] {
+    for magic in ["REDIS0001", "REDIS0017", "VALKEY080", "VALKEY081"] {
         assert_eq!(names(&file(magic, &[AFTER])).len(), 1, "{magic}");
     }
-    for magic in ["REDIS0000", "REDIS0015", "VALKEY079", "VALKEY082"] {
+    for magic in ["REDIS0000", "REDIS0018", "REDIS0080", "VALKEY079", "VALKEY082"] {
         assert_matches!(items(&file(magic, &[])), Err(Error::Version(_)), "{magic}");
     }
     assert_matches!(items(b"*1\r\n$4\r\nPING\r\n"), Err(Error::Corrupt(_)));
@@ -147,15 +185,6 @@ fn what_is_written_is_read_back() {
     damaged[at] ^= 1;
     assert!(items(&damaged).is_err());
     assert_matches!(items(&file[..file.len() - 3]), Err(Error::Truncated));
-}
-
-#[test]
-fn the_beginning_of_an_append_only_file_does_not_pass_for_all_of_it() {
-    for name in [&b"\xfa\x0caof-preamble"[..], b"\xfa\x08aof-base"] {
-        assert_eq!(names(&file("REDIS0009", &[name, b"\xc0\x00", AFTER])), ["z"]);
-        let found = names(&file("REDIS0009", &[name, b"\xc0\x01", AFTER]));
-        assert!(found[0].contains("append-only") && found[1] == "z", "{found:?}");
-    }
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! What only files of newer servers, or of modules, have: read over, so that the rest of the file can be used.
 
-use super::Error;
 use super::decode::{Decoder, Source};
+use super::{Error, VERSION_VALKEY, is_known};
 
 /// Whose numbers a file uses: from type 22 on Redis and Valkey mean different things.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -9,12 +9,6 @@ pub(super) enum Dialect {
     Redis,
     Valkey,
 }
-
-/// The newest versions that are understood: those of Redis 8.8 and Valkey 9.2.
-const REDIS_MAX: u16 = 14;
-const VALKEY_MAX: u16 = 81;
-/// From here on Valkey counts under its own name.
-const VALKEY_MIN: u16 = 80;
 
 /// Whose file begins with these bytes, and which version it has.
 pub(super) fn dialect(magic: &[u8]) -> Result<(Dialect, u16), Error> {
@@ -24,11 +18,7 @@ pub(super) fn dialect(magic: &[u8]) -> Result<(Dialect, u16), Error> {
     let (dialect, digits) = redis.or_else(valkey).ok_or(NO_FILE)?;
     let version = std::str::from_utf8(digits).ok().and_then(|digits| digits.parse().ok());
     let version: u16 = version.ok_or(NO_FILE)?;
-    let known = match dialect {
-        Dialect::Redis => 1..=REDIS_MAX,
-        Dialect::Valkey => VALKEY_MIN..=VALKEY_MAX,
-    };
-    if known.contains(&version) {
+    if is_known(version) && (version >= VERSION_VALKEY) == (dialect == Dialect::Valkey) {
         Ok((dialect, version))
     } else {
         Err(Error::Version(version.into()))
@@ -47,6 +37,22 @@ pub(super) fn skip_key_metadata<S: Source>(input: &mut Decoder<S>) -> Result<(),
     for _ in 0..input.length()? {
         input.source.array::<4>()?;
         skip_parts(input)?;
+    }
+    Ok(())
+}
+
+/// Reads over an array of Redis 8.8: perhaps where the next element goes, then each one with its index and form.
+pub(super) fn skip_array<S: Source>(input: &mut Decoder<S>) -> Result<(), Error> {
+    let count = input.length()?;
+    if input.length()? == 1 {
+        input.length()?;
+    }
+    for _ in 0..count {
+        match (input.length()?, input.length()?) {
+            (_, 0 | 3) => drop(input.skip_string()?),
+            (_, 1 | 2) => drop(input.source.array::<8>()?),
+            _ => return Err(Error::Corrupt("element of an array")),
+        }
     }
     Ok(())
 }

@@ -33,21 +33,25 @@ pub use file::{FileItem, FileKey, FileReader, Unsupported, count_keys};
 pub use file_writer::FileWriter;
 pub use same::content_digest;
 
+use holdfast_proto::level::TRANSACTIONS;
+
 /// The version written to files and to the footer of DUMP payloads: that of Redis 7.0.
 pub const VERSION: u16 = 10;
 
 /// The version of Redis 7.4, written where fields of hashes expire.
 pub const VERSION_FIELDS: u16 = 12;
 
-/// The newest version of Redis that is read: that of 8.10.
-const VERSION_READ_MAX: u16 = 15;
-
-/// The version of Valkey 9. From 11 on its versions are not Redis's, nor are its types of values from 22 on.
+/// The version of Valkey 9.0. From 11 on its versions are not Redis's, nor are its types of values from 22 on.
 pub const VERSION_VALKEY: u16 = 80;
 
-/// Whether this version is read.
+/// Whether this version is read: those up to Redis 8.12 and Valkey 9.2.
 pub fn is_known(version: u16) -> bool {
-    (1..=VERSION_READ_MAX).contains(&version) || version == VERSION_VALKEY
+    matches!(version, 1..=17 | VERSION_VALKEY..=81)
+}
+
+/// The same for a payload in a log entry of this format version.
+pub(crate) fn is_known_at(level: u16, version: u16) -> bool {
+    is_known(version) && (level >= TRANSACTIONS || matches!(version, 1..=15 | VERSION_VALKEY))
 }
 
 /// The longest string accepted, as Redis's default `proto-max-bulk-len`: 512 MiB.
@@ -87,6 +91,8 @@ pub mod kind {
     pub const STREAM_LISTPACKS_4: u8 = 26;
     /// Of Redis 8.8: read from files only.
     pub const STREAM_LISTPACKS_5: u8 = 27;
+    /// Of Redis 8.8: only read over.
+    pub const ARRAY: u8 = 28;
     /// Some fields expire. Of release candidates of 7.4, as the next one.
     pub const HASH_METADATA_PRE_GA: u8 = 22;
     pub const HASH_LISTPACK_EX_PRE_GA: u8 = 23;
@@ -103,6 +109,8 @@ pub mod kind {
             HASH_METADATA_PRE_GA if version >= super::VERSION_VALKEY => HASH_VALKEY,
             // No reader of ours may take a foreign byte for it.
             HASH_VALKEY => u8::MAX,
+            // Valkey 9.2 has begun to use Redis's numbers for other types.
+            HASH_LISTPACK_EX_PRE_GA.. if version > super::VERSION_VALKEY => u8::MAX,
             _ => kind,
         }
     }
@@ -110,6 +118,8 @@ pub mod kind {
 
 /// Opcodes between the keys of a file. Numbers from Redis's `rdb.h`.
 pub mod opcode {
+    /// Of Redis 8.10: the names of fields that many hashes share.
+    pub const HASH_TEMPLATES: u8 = 242;
     /// How many keys a slot has: a hint.
     pub const SLOT_INFO: u8 = 244;
     pub const FUNCTION_2: u8 = 245;
@@ -150,9 +160,21 @@ pub enum Error {
     /// Well-formed, but of a kind that the engine does not have.
     #[error("{0} are not supported yet")]
     NotSupported(&'static str),
+    /// In a file, where nothing behind it can be read.
+    #[error("its value has the unknown type {0}")]
+    Type(u8),
     /// It unpacks to more than its reader has room for.
     #[error("too long for the memory")]
     NoRoom,
+}
+
+const UNKNOWN_TYPE: &str = "unknown type of value";
+
+impl Error {
+    /// Whether it is about a type that the engine does not have, rather than about damage or a version.
+    pub fn is_foreign(&self) -> bool {
+        matches!(self, Self::Type(_) | Self::NotSupported(_) | Self::Corrupt(UNKNOWN_TYPE))
+    }
 }
 
 /// A little-endian signed integer of 1 to 8 bytes.

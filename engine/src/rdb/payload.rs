@@ -3,10 +3,12 @@
 use super::decode::{Decoder, Part, Room, Slice, Source};
 use super::encode::StringWriter;
 use super::{
-    DUMP_FOOTER_LEN, Error, VERSION, VERSION_FIELDS, VERSION_VALKEY, crc64, is_known, kind, value,
+    DUMP_FOOTER_LEN, Error, VERSION, VERSION_FIELDS, VERSION_VALKEY, crc64, is_known_at, kind,
+    value,
 };
 use crate::config::EngineLimits;
 use crate::types::{Value, ValueRef};
+use holdfast_proto::level::TRANSACTIONS;
 use std::io::Read;
 
 /// Most payloads are written without growing their buffer.
@@ -62,19 +64,20 @@ pub(crate) fn read(
     clock_ahead_ms: i64,
     limits: &EngineLimits,
 ) -> Result<Value, Error> {
-    read_within(payload, clock_ahead_ms, limits, usize::MAX)
+    read_within(payload, crate::LEVEL, clock_ahead_ms, limits, usize::MAX)
 }
 
-/// The same, but [`Error::NoRoom`] as soon as it is seen to take more than `room`.
+/// The same as a log entry of format version `level` reads it, but [`Error::NoRoom`] as soon as it is seen to take more than `room`.
 pub(crate) fn read_within(
     payload: &[u8],
+    level: u16,
     clock_ahead_ms: i64,
     limits: &EngineLimits,
     room: usize,
 ) -> Result<Value, Error> {
     let mut check = Check::new(payload.len());
     check.add(payload);
-    let body = check.end()?;
+    let body = check.end(level)?;
     body.read_from(Slice(&payload[..body.len]), clock_ahead_ms, limits, room)
 }
 
@@ -104,11 +107,11 @@ impl Check {
     }
 
     /// [`Error::Version`] or [`Error::Checksum`] if the footer does not fit.
-    pub(crate) fn end(self) -> Result<Body, Error> {
+    pub(crate) fn end(self, level: u16) -> Result<Body, Error> {
         let len = self.len.checked_sub(DUMP_FOOTER_LEN).ok_or(Error::Checksum)?;
         let [low, high, crc @ ..] = self.footer;
-        let body = Body { len, version: u16::from_le_bytes([low, high]) };
-        if !is_known(body.version) {
+        let body = Body { len, version: u16::from_le_bytes([low, high]), level };
+        if !is_known_at(level, body.version) {
             return Err(Error::Version(body.version.into()));
         }
         (self.crc.to_le_bytes() == crc).then_some(body).ok_or(Error::Checksum)
@@ -120,6 +123,7 @@ impl Check {
 pub(crate) struct Body {
     len: usize,
     version: u16,
+    level: u16,
 }
 
 impl Body {
@@ -145,6 +149,7 @@ impl Body {
         let mut input = Decoder::new(body);
         input.clock_ahead_ms = clock_ahead_ms;
         input.room = Room::new(room);
+        input.is_strict = self.level < TRANSACTIONS;
         let kind = kind::of_version(input.byte()?, self.version);
         value::read(kind, &mut input, limits)
     }

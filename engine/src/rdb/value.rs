@@ -90,7 +90,7 @@ pub(crate) fn read<S: Source>(
         None if matches!(kind, kind::MODULE_PRE_GA | kind::MODULE_2) => {
             Err(Error::NotSupported("modules"))
         }
-        None => Err(Error::Corrupt("unknown type of value")),
+        None => Err(Error::Corrupt(super::UNKNOWN_TYPE)),
     }
 }
 

@@ -252,9 +252,6 @@ fn what_is_refused() {
     assert_matches!(read_body(&nan), Err(Error::Corrupt(_)));
     assert_matches!(read_body(&[kind::SET, 0]), Err(Error::Corrupt(_)));
     assert_matches!(read_body(&[kind::STREAM_LISTPACKS_2]), Err(Error::Truncated));
-    // One entry is claimed and none is there.
-    let short = [kind::STREAM_LISTPACKS, 0, 1, 5, 0, 0];
-    assert_matches!(read_body(&short), Err(Error::Corrupt("stream")));
     assert_matches!(read_body(&[kind::MODULE_2]), Err(Error::NotSupported("modules")));
     assert_matches!(read_body(&[]), Err(Error::Truncated));
 }
@@ -348,7 +345,7 @@ fn a_consumer_seen_at_the_latest_time_is_the_same_after_a_checkpoint() {
 
 fn read_within(body: &[u8], room: usize) -> Result<Value, Error> {
     crate::store::hash::enter(5);
-    payload::read_within(&signed(body.to_vec()), 0, &REDIS, room)
+    payload::read_within(&signed(body.to_vec()), crate::LEVEL, 0, &REDIS, room)
 }
 
 #[test]
@@ -408,6 +405,6 @@ proptest! {
         let payload = payload::write(reference(&value), 0, false);
         // The elements of a packed value are counted as those of a table.
         let room = reference(&value).memory() + crate::types::PACKED_MAX * crate::memory::growth::IN_ORDER;
-        prop_assert!(payload::read_within(&payload, 0, &BIG, room).is_ok());
+        prop_assert!(payload::read_within(&payload, crate::LEVEL, 0, &BIG, room).is_ok());
     }
 }

@@ -302,7 +302,7 @@ fn restore_functions(ctx: &mut Ctx<'_>, payload: &[u8], policy: &[u8]) -> Comman
             ));
         }
     };
-    let codes = library::parse_dump(payload).map_err(error)?;
+    let codes = library::parse_dump(payload, ctx.keys.space().level).map_err(error)?;
     let scripting = &mut ctx.keys.space().scripting;
     let before = scripting.libraries.clone();
     if flush {

@@ -3,7 +3,7 @@
 use super::cache::Sha;
 use super::shebang::Flags;
 use crate::rdb::decode::{Decoder, Slice};
-use crate::rdb::{DUMP_FOOTER_LEN, VERSION, crc64, encode, is_known, opcode};
+use crate::rdb::{DUMP_FOOTER_LEN, VERSION, crc64, encode, is_known_at, opcode};
 use holdfast_proto::sha1;
 use holdfast_proto::text;
 use std::collections::BTreeMap;
@@ -153,13 +153,13 @@ impl Libraries {
 }
 
 /// The codes of the libraries in a payload of FUNCTION DUMP, or the text of the error.
-pub(crate) fn parse_dump(payload: &[u8]) -> Result<Vec<Vec<u8>>, String> {
+pub(crate) fn parse_dump(payload: &[u8], level: u16) -> Result<Vec<Vec<u8>>, String> {
     const CHECKSUM: &str = "DUMP payload version or checksum are wrong";
     let body_len = payload.len().checked_sub(DUMP_FOOTER_LEN).ok_or(CHECKSUM)?;
     let (checked, crc) = payload.split_last_chunk::<8>().ok_or(CHECKSUM)?;
     let (body, version) = checked.split_at(body_len);
     let version = u16::from_le_bytes([version[0], version[1]]);
-    if !is_known(version) || crc64::update(0, checked) != u64::from_le_bytes(*crc) {
+    if !is_known_at(level, version) || crc64::update(0, checked) != u64::from_le_bytes(*crc) {
         return Err(CHECKSUM.to_owned());
     }
     let mut input = Decoder::new(Slice(body));

@@ -191,8 +191,8 @@ fn read_hash<S: Source>(
             set_pairs(&mut hash, pairs(list.iter(), list.len())?, limits)?;
         }
         _ => {
-            let (bytes, mut room) = input.packed_string()?;
-            let (elements, len) = listpack(bytes)?;
+            let (bytes, mut room) = input.packed_listpack()?;
+            let (elements, len) = listpack(&bytes)?;
             if len / 2 <= limits.hash_max_listpack_entries
                 && are_short(&elements, limits.hash_max_listpack_value)
                 && let Some(hash) = Hash::from_packed(elements.to_packed(), limits)

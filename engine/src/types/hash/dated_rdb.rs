@@ -82,8 +82,8 @@ pub(super) fn read<S: Source>(
             }
         }
         _ => {
-            let (bytes, mut room) = input.packed_string()?;
-            let (mut items, len) = listpack(bytes)?;
+            let (bytes, mut room) = input.packed_listpack()?;
+            let (mut items, len) = listpack(&bytes)?;
             if !len.is_multiple_of(3) {
                 return Err(Error::Corrupt("a field without expiry"));
             }

@@ -156,8 +156,8 @@ fn read_set<S: Source>(
             }
         }
         _ => {
-            let (bytes, mut room) = input.packed_string()?;
-            let (members, len) = listpack(bytes)?;
+            let (bytes, mut room) = input.packed_listpack()?;
+            let (members, len) = listpack(&bytes)?;
             room.take_elements(len, IN_TABLE)?;
             for member in members {
                 add(member.bytes(&mut digits))?;

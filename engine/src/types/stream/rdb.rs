@@ -134,7 +134,12 @@ pub(super) fn read<S: Source>(kind: u8, input: &mut Decoder<S>) -> Result<Stream
         nodes.push_back(node.ok_or(Error::Corrupt("node of a stream"))?);
     }
     nodes.shrink_to_fit();
-    let mut log = Log::from_nodes(nodes, input.length()?).ok_or(Error::Corrupt("stream"))?;
+    let mut len = input.length()?;
+    if !input.is_strict {
+        // Redis 7.2 and Valkey load a stream whose length counts more entries than it has.
+        len = len.min(nodes.iter().fold(0, |live, node| node.head().live.saturating_add(live)));
+    }
+    let mut log = Log::from_nodes(nodes, len).ok_or(Error::Corrupt("stream"))?;
     log.last_id = read_id(input)?;
     if kind == kind::STREAM_LISTPACKS {
         // As Redis fills in what the oldest form does not have.

@@ -146,8 +146,8 @@ fn read_zset<S: Source>(
             }
         }
         _ => {
-            let (bytes, mut room) = input.packed_string()?;
-            let (elements, len) = listpack(bytes)?;
+            let (bytes, mut room) = input.packed_listpack()?;
+            let (elements, len) = listpack(&bytes)?;
             if len / 2 <= limits.zset_max_listpack_entries
                 && are_short(&elements, limits.zset_max_listpack_value)
                 && let Some(zset) = ZSet::from_packed(elements.to_packed(), limits)
