@@ -18,6 +18,26 @@ pub(crate) async fn call(connection: &mut Connection, words: &[&str]) -> Value {
     reply
 }
 
+/// Commands with `; ` between them and blanks between their words.
+pub(crate) async fn calls(server: &mut Connection, commands: &str) {
+    for command in commands.split("; ") {
+        call(server, &command.split(' ').collect::<Vec<_>>()).await;
+    }
+}
+
+/// Waits for an answer that contains `wanted`.
+pub(crate) async fn until(server: &mut Connection, words: &[&str], wanted: &str) {
+    let deadline = Instant::now() + Duration::from_secs(120);
+    loop {
+        let answer = texts(&server.call(words).await.unwrap()).join(" ");
+        if answer.contains(wanted) {
+            return;
+        }
+        assert!(Instant::now() < deadline, "{words:?}: {answer}");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}
+
 /// Keys of every type, in two databases, with and without expiry.
 pub(crate) async fn populate(connection: &mut Connection) {
     for database in ["0", "3"] {
@@ -97,7 +117,7 @@ pub(crate) fn texts(value: &Value) -> Vec<String> {
     }
 }
 
-/// A stock server on a port of its own; `None` if it is not installed.
+/// A stock server on a port of its own; `None` if it is not installed. `HOLDFAST_REFERENCE` names another program.
 pub(crate) struct Redis {
     child: Child,
     pub(crate) uri: String,
@@ -105,7 +125,9 @@ pub(crate) struct Redis {
 
 impl Redis {
     pub(crate) async fn start(folder: &Path, port: u16, options: &[&str]) -> Option<Self> {
-        let child = Command::new("redis-server")
+        let program =
+            std::env::var("HOLDFAST_REFERENCE").unwrap_or_else(|_| "redis-server".to_owned());
+        let child = Command::new(program)
             .args(["--port", &port.to_string(), "--bind", "127.0.0.1", "--save", ""])
             .args(["--dir".as_ref(), folder.as_os_str()])
             .args(options)

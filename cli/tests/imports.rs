@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used)] // Helpers of tests are tests.
 
 use crate::clusters::{command, json, options, ports, refused, run, soon};
-use crate::content::{Redis, call, content, populate, texts};
+use crate::content::{Redis, call, calls, content, populate, texts, until};
 use holdfast_chaos_tests::harness::Cluster;
 use holdfast_cli::client::Connection;
 use rustix::process::{Pid, Signal, kill_process};
@@ -104,7 +104,7 @@ pub(crate) async fn catch_up(cluster: &Cluster, import: &mut Import, source: &mu
 }
 
 /// Waits until the import follows, and its streams together have come so far.
-async fn reach(cluster: &Cluster, import: &mut Import, end: u64) {
+pub(crate) async fn reach(cluster: &Cluster, import: &mut Import, end: u64) {
     // However slow this machine is: what counts is that it goes on.
     let (mut reached, mut moved) = (0, Instant::now());
     loop {
@@ -130,12 +130,6 @@ async fn reach(cluster: &Cluster, import: &mut Import, end: u64) {
 
 /// A moment that no test lives to see.
 const FAR: &str = "2999999999999";
-
-async fn calls(server: &mut Connection, commands: &str) {
-    for command in commands.split("; ") {
-        call(server, &command.split(' ').collect::<Vec<_>>()).await;
-    }
-}
 
 /// False if the server is too old for it.
 async fn expire_field(source: &mut Connection, key: &str) -> bool {
@@ -190,10 +184,6 @@ async fn a_running_server_is_followed_exactly_whatever_breaks() {
     // One in the snapshot and one in the stream, in a database that is not flushed.
     call(&mut source, &["SELECT", "1"]).await;
     let has_field_expiry = expire_field(&mut source, "fields:0").await;
-    if has_field_expiry {
-        let set = run(&cluster.folder, &["parameters", "set", "compatibility=8"]).await;
-        assert!(set.status.success(), "{set:?}");
-    }
     let mut import = Import::start(&cluster, &[&redis.uri]);
     for round in 0..100 {
         write(&mut source, round).await;
@@ -232,6 +222,45 @@ async fn a_running_server_is_followed_exactly_whatever_breaks() {
     assert_eq!(here.keys().collect::<Vec<_>>(), there.keys().collect::<Vec<_>>());
     assert!(here == there, "an expiry or a value is different");
     assert_eq!(texts(&call(&mut target, &["FCALL", "answer", "0"]).await), ["42"]);
+}
+
+#[tokio::test]
+async fn a_server_under_load_is_followed_through_a_failover_cut_links_and_a_resharding() {
+    let folder = tempfile::tempdir().unwrap();
+    let Some(redis) = Redis::start(folder.path(), ports(), &[]).await else { return };
+    let (mut source, mut writer) = (redis.connect().await, redis.connect().await);
+    populate(&mut source).await;
+    calls(&mut source, "CONFIG SET repl-diskless-sync-delay 0 repl-backlog-size 64mb").await;
+    let cluster = Cluster::start(&folder.path().join("cluster"), &options(1, 3)).await.unwrap();
+    let mut import = Import::start(&cluster, &[&redis.uri]);
+    reach(&cluster, &mut import, 0).await;
+    let is_over = std::cell::Cell::new(false);
+    let load = async {
+        for round in (0..).take_while(|_| !is_over.get()) {
+            write(&mut writer, round).await;
+            // A debug build follows no faster.
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    let faults = async {
+        calls(&mut source, "CLIENT KILL TYPE replica").await;
+        let node = cluster.node_name(cluster.primary(1).await.unwrap()).await.unwrap();
+        let former = cluster.pid(&node);
+        cluster.signal(&node, Signal::KILL).unwrap();
+        soon("the node restarts", async || cluster.pid(&node) != former).await;
+        // It is refused until the sentinels have seen that.
+        let is_added = async || run(&cluster.folder, &["shard", "add"]).await.status.success();
+        soon("a shard is added", is_added).await;
+        until(&mut source, &["INFO", "replication"], "connected_slaves:1").await;
+        calls(&mut source, "CLIENT KILL TYPE replica").await;
+        until(&mut source, &["INFO", "replication"], "connected_slaves:1").await;
+        is_over.set(true);
+    };
+    tokio::join!(load, faults);
+    catch_up(&cluster, &mut import, &mut source).await;
+    import.finish(&cluster).await;
+    assert_eq!(json(&cluster.folder, &["compare", &redis.uri, "--full"]).await["different"], 0);
+    assert_eq!(cluster.status().await.unwrap().topology.unwrap().shards.len(), 2);
 }
 
 #[tokio::test]
@@ -374,7 +403,7 @@ async fn a_source_may_pass_on_what_no_client_could_send() {
     import.finish(&cluster).await;
     let compare = ["compare", &redis.uri, "--full"];
     assert_eq!(json(&cluster.folder, &compare).await["different"], 0);
-    calls(&mut source, "PFADD seen c").await;
+    calls(&mut source, "CLIENT UNPAUSE; CONFIG SET min-replicas-to-write 0; PFADD seen c").await;
     assert_eq!(run(&cluster.folder, &compare).await.status.code(), Some(3));
 }
 
@@ -491,6 +520,9 @@ async fn repeat_after_a_failed_command(unheard: bool) {
     let bits: String = (1..=30).map(|n| format!("SETBIT bits {} 1; ", n * 32_000_000)).collect();
     calls(&mut source, &format!("MULTI; {bits}EXEC")).await;
     assert!(!import.0.wait().unwrap().success());
+    let status = run(&cluster.folder, &["import", "status"]).await;
+    assert!(String::from_utf8_lossy(&status.stdout).contains("broken"));
+    assert_eq!(status.status.code(), Some(3));
 
     calls(&mut target, "CONFIG SET maxmemory 900mb").await;
     if unheard {
@@ -636,8 +668,6 @@ async fn a_server_without_psync_is_copied_key_by_key() {
     let cluster = Cluster::start(&folder.path().join("cluster"), &options(2, 1)).await.unwrap();
     let error = refused(&cluster.folder, &["import", &redis.uri]).await;
     assert!(error.contains("--scan"), "{error}");
-    // Spares the wait for what that process might have had under way.
-    call(&mut cluster.connect().await.unwrap(), &["FLUSHALL"]).await;
     let error = refused(&cluster.folder, &["import", &redis.uri, "--scan"]).await;
     assert!(error.contains("notify-keyspace-events"), "{error}");
     calls(&mut source, "CONFIG SET notify-keyspace-events EA; CONFIG SET rdbcompression no").await;
@@ -655,19 +685,6 @@ async fn a_server_without_psync_is_copied_key_by_key() {
     }
     assert!(import.finish(&cluster).await.contains("not exact"));
     json(&cluster.folder, &["compare", &redis.uri, "--full"]).await;
-}
-
-/// Waits for an answer that contains `wanted`.
-async fn until(server: &mut Connection, words: &[&str], wanted: &str) {
-    let deadline = Instant::now() + Duration::from_secs(120);
-    loop {
-        let answer = texts(&server.call(words).await.unwrap()).join(" ");
-        if answer.contains(wanted) {
-            return;
-        }
-        assert!(Instant::now() < deadline, "{words:?}: {answer}");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
 }
 
 /// Two primaries, which have the tags `b` and `a`, and a replica of the first.

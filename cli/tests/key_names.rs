@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used)] // Helpers of tests are tests.
 
 use crate::clusters::{json, options, ports, run, soon};
-use crate::content::{Redis, call, content, texts};
+use crate::content::{Redis, call, calls, content};
 use crate::imports::{Import, catch_up};
 use holdfast_chaos_tests::harness::Cluster;
 use holdfast_cli::client::Connection;
@@ -81,7 +81,7 @@ async fn any_name_survives_an_import_and_is_compared() {
         }
         assert_eq!(json(&cluster.folder, &compare).await["different"], 0);
         import.finish(&cluster).await;
-        assert_eq!(texts(&call(&mut source, &["CLIENT", "UNPAUSE"]).await), ["OK"]);
+        calls(&mut source, "CLIENT UNPAUSE; CONFIG SET min-replicas-to-write 0").await;
         assert_eq!(content(&mut target).await, content(&mut source).await, "{how:?}");
     }
 

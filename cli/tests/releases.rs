@@ -4,9 +4,11 @@
 #![allow(clippy::unwrap_used)] // Helpers of tests are tests.
 
 use crate::clusters::{self, HOLDFAST, soon};
-use crate::content::{call, texts};
+use crate::content::{call, populate, texts};
+use crate::import_checks::move_holdfast;
 use holdfast_chaos_tests::harness::{Cluster, ClusterOptions};
-use holdfast_cli::client::Connection;
+use holdfast_cli::client::{ClientTls, Connection, Uri};
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -145,6 +147,46 @@ async fn a_running_cluster_of_ea595525_is_upgraded_without_a_clients_error() {
     tokio::join!(upgrade, count(&cluster, "{a}", &stop), count(&cluster, "{b}", &stop));
     let status = cluster.status().await.unwrap();
     assert_eq!(status.topology.unwrap().last_raft_id, 6, "no replica was made anew");
+}
+
+/// `up` of the release 1f54704.
+struct Format1(std::process::Child);
+
+impl Drop for Format1 {
+    fn drop(&mut self) {
+        let _ = kill_process(Pid::from_child(&self.0), Signal::TERM);
+        let _ = self.0.wait();
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs that release: .ci/long"]
+async fn a_data_directory_of_1f54704_is_imported_whole() {
+    let (root, port) = (tempfile::tempdir().unwrap(), clusters::ports());
+    let (uri, ca) =
+        (format!("rediss://default:old@127.0.0.1:{port}"), root.path().join("old/tls/ca.crt"));
+    let start = async || {
+        let flags = format!(
+            "up --data-dir old --password old --no-status --port {port} --internal-port {}",
+            port + 1
+        );
+        let mut up = Command::new(built("HOLDFAST_TEST_FORMAT_1"));
+        let up = Format1(up.args(flags.split(' ')).current_dir(root.path()).spawn().unwrap());
+        let connect = async || {
+            let tls = ClientTls::new(Some(&ca), false).ok()?;
+            let mut client = Connection::open(&Uri::parse(&uri).unwrap(), Some(&tls)).await.ok()?;
+            client.call(&["DBSIZE"]).await.ok()?.as_integer().map(|_| client)
+        };
+        soon("the release serves", async || connect().await.is_some()).await;
+        (up, connect().await.unwrap())
+    };
+    let (first, mut source) = start().await;
+    populate(&mut source).await;
+    drop(first);
+    let (_again, mut source) = start().await;
+    assert_eq!(texts(&call(&mut source, &["LLEN", "list"]).await), ["800"]);
+    let cluster = Cluster::start(&root.path().join("new"), &clusters::options(1, 1)).await.unwrap();
+    move_holdfast(&mut source, &uri, ca.to_str().unwrap(), &cluster).await;
 }
 
 /// A new cluster, and a command that restores into it from the store of ea595525.

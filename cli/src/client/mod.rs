@@ -10,5 +10,6 @@ mod uri;
 pub use connection::{CallError, Connection};
 pub(crate) use endpoint::{CertificateRefused, Endpoint};
 pub use stream::{ClientStream, connect};
+pub(crate) use tls::read_identity;
 pub use tls::{ClientCertificate, ClientTls};
 pub use uri::Uri;

@@ -42,20 +42,16 @@ pub struct ClientCertificate {
     pub client_key: Option<PathBuf>,
 }
 
-impl ClientCertificate {
-    fn read(
-        &self,
-    ) -> anyhow::Result<Option<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)>> {
-        let Some(cert) = &self.client_cert else {
-            anyhow::ensure!(self.client_key.is_none(), "--client-key needs --client-cert");
-            return Ok(None);
-        };
-        let chain = certificates(cert)?;
-        let key = self.client_key.as_ref().unwrap_or(cert);
-        let context = || format!("read the private key in {} (--client-key)", key.display());
-        let pem = text_file::read_pem(key).with_context(context)?;
-        Ok(Some((chain, PrivateKeyDer::from_pem_slice(&pem).with_context(context)?)))
-    }
+/// A certificate chain and its key, which may be in the same file. `flag` names the key's file.
+pub(crate) fn read_identity(
+    cert: &Path,
+    key: Option<&Path>,
+    flag: &str,
+) -> anyhow::Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)> {
+    let (chain, key) = (certificates(cert)?, key.unwrap_or(cert));
+    let context = || format!("read the private key in {} ({flag})", key.display());
+    let pem = text_file::read_pem(key).with_context(context)?;
+    Ok((chain, PrivateKeyDer::from_pem_slice(&pem).with_context(context)?))
 }
 
 impl ClientTls {
@@ -80,13 +76,19 @@ impl ClientTls {
             let path = cacert.context("TLS needs --cacert FILE (or --insecure)")?;
             builder.with_root_certificates(roots(path)?)
         };
-        let config = match own.read()? {
-            Some((chain, key)) => {
+        let config = match (&own.client_cert, own.client_key.as_deref()) {
+            (Some(cert), key) => {
+                let (chain, key) = read_identity(cert, key, "--client-key")?;
                 builder.with_client_auth_cert(chain, key).context("use the client certificate")?
             }
-            None => builder.with_no_client_auth(),
+            (None, Some(_)) => anyhow::bail!("--client-key needs --client-cert"),
+            (None, None) => builder.with_no_client_auth(),
         };
-        Ok(Self { connector: TlsConnector::from(Arc::new(config)), server_name: None })
+        Ok(Self::with(config))
+    }
+
+    pub(crate) fn with(config: ClientConfig) -> Self {
+        Self { connector: TlsConnector::from(Arc::new(config)), server_name: None }
     }
 
     pub fn connector(&self) -> &TlsConnector {

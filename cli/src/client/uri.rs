@@ -23,6 +23,11 @@ impl Uri {
             "rediss" | "valkeys" => true,
             other => bail!("unknown URI scheme '{other}', expected redis or rediss"),
         };
+        // Otherwise a part of the password would be taken for the port or the database, and be printed.
+        let end = rest.find(['/', '?']).map_or("", |at| &rest[at..]);
+        if end.split_once('@').is_some_and(|(before, _)| !before.contains('=')) {
+            bail!("in a URI's user and password, write / as %2F and ? as %3F");
+        }
         let rest = rest.split_once('?').map_or(rest, |(before, _)| before);
         let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
         let (credentials, address) = match authority.rsplit_once('@') {
@@ -110,6 +115,8 @@ mod tests {
         let password = Uri::parse(&changed).unwrap().password.unwrap();
         assert_eq!(*text::bytes(&password), *b"p\xe4ss");
 
+        assert!(format!("{:?}", Uri::parse("redis://:p@ss/word@host").err()).contains("%2F"));
+        assert!(Uri::parse("redis://host/1?name=a@b").is_ok());
         assert!(Uri::parse("http://localhost").is_err());
         assert!(Uri::parse("redis://localhost:port").is_err());
     }

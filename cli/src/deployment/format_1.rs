@@ -38,8 +38,8 @@ fn refuse_if(is_old: bool, data_dir: &Path) -> anyhow::Result<()> {
         !is_old,
         "{} is a data directory of the release 1f54704 (format 1), which this build cannot open; nothing in it was \
          changed. To migrate, serve it with that release and send it `CONFIG SET notify-keyspace-events EA`, start a new \
-         cluster in another directory and on other ports, and copy the keys with `holdfast import OLD-URI --scan \
-         --source-cacert OLD-CA`. Users, settings and functions are not copied",
+         cluster in another directory and on other ports, and run `holdfast import OLD-URI \
+         --source-cacert OLD-CA` (docs/upgrades.md)",
         data_dir.display()
     );
     Ok(())

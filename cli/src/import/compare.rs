@@ -1,10 +1,12 @@
 //! `holdfast compare`: which keys another server has and this cluster has not, or otherwise.
 
 use super::caller::Caller;
+use super::check::is_supported_type;
 use super::expiry::{self, LATER_MS};
 use super::parking::{self, parked};
 use super::primaries;
 use super::scan::{Scan, for_each};
+use super::tls::SourceTls;
 use crate::cluster::ClusterArgs;
 use crate::load::Target;
 use crate::output::say;
@@ -13,7 +15,6 @@ use bytes::Bytes;
 use holdfast_engine::rdb::content_digest;
 use holdfast_proto::resp::reply::Value;
 use indicatif::{HumanCount, ProgressBar};
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,8 +25,6 @@ const LOOKS: usize = 5;
 const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(500);
 /// Between two looks at the same time to live.
 const TTL_TOLERANCE_MS: i64 = 2000;
-/// Exit code when there are differences.
-const DIFFERENT: i32 = 3;
 
 /// Compare the cluster with a running server: missing keys, types and times to live.
 #[derive(clap::Args)]
@@ -35,9 +34,11 @@ pub(crate) struct CompareArgs {
     /// Compare the values too.
     #[arg(long)]
     full: bool,
-    /// CA certificate of the server, for rediss://.
-    #[arg(long, value_name = "FILE")]
-    source_cacert: Option<PathBuf>,
+    /// Leave out the server's keys that cannot be represented here.
+    #[arg(long)]
+    skip_unsupported: bool,
+    #[command(flatten)]
+    tls: SourceTls,
 }
 
 struct Comparison {
@@ -46,6 +47,7 @@ struct Comparison {
     /// The cluster has an import's own keys, and those of the source that have their names are parked.
     is_importing: bool,
     full: bool,
+    skips_unsupported: bool,
 }
 
 pub(crate) async fn run(args: &CompareArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
@@ -53,12 +55,13 @@ pub(crate) async fn run(args: &CompareArgs, cluster: &ClusterArgs) -> anyhow::Re
     let is_importing = parking::is_importing(&mut Caller::new(Arc::clone(&target))).await?;
     let bar = ProgressBar::new_spinner();
     let (mut keys, mut differences) = (0, Vec::new());
-    for source in primaries::discover(&args.uri, args.source_cacert.as_deref()).await? {
+    for source in primaries::discover(&args.uri, &args.tls).await? {
         let mut comparison = Comparison {
-            there: Caller::new(Arc::new(Target::one(source.uri.clone(), source.tls.clone()))),
+            there: Caller::new(source.target()),
             here: Caller::new(Arc::clone(&target)),
             is_importing,
             full: args.full,
+            skips_unsupported: args.skip_unsupported,
         };
         for there in [true, false] {
             let mut scan = Scan::begin(comparison.side(there), "*").await?;
@@ -80,7 +83,7 @@ pub(crate) async fn run(args: &CompareArgs, cluster: &ClusterArgs) -> anyhow::Re
     differences.dedup_by(|a, b| (a.0, &a.1) == (b.0, &b.1));
     report(keys, &differences, cluster);
     if !differences.is_empty() {
-        std::process::exit(DIFFERENT);
+        std::process::exit(super::NOT_WELL);
     }
     Ok(())
 }
@@ -134,6 +137,9 @@ impl Comparison {
             let there = self.look(true, database, &keys).await?;
             let here = self.look(false, database, &keys).await?;
             for ((key, there), here) in keys.iter().zip(there).zip(here) {
+                if self.skips_unsupported && !there.is_supported && here.kind == "none" {
+                    continue;
+                }
                 if let Some(what) = there.difference(&here) {
                     found.push((database, key.clone(), what));
                 }
@@ -162,6 +168,7 @@ impl Comparison {
 /// What one side says of a key.
 struct Seen {
     kind: String,
+    is_supported: bool,
     ttl_ms: i64,
     /// Empty unless values are compared.
     content: Vec<u8>,
@@ -175,13 +182,16 @@ impl Seen {
         }
         let kind = answers[0].as_bytes().map(|kind| String::from_utf8_lossy(kind).into_owned());
         let ttl_ms = answers[1].as_integer().unwrap_or(-1);
-        let (content, dump) = match answers.get(2) {
-            Some(Value::Bulk(dump)) => {
-                (content_digest(dump).context("a value cannot be read")?.to_vec(), dump.clone())
-            }
-            _ => Default::default(),
+        let (digest, dump) = match answers.get(2) {
+            Some(Value::Bulk(dump)) => match content_digest(dump) {
+                Err(error) if error.is_foreign() => (None, Bytes::new()),
+                digest => (Some(digest.context("a value cannot be read")?.to_vec()), dump.clone()),
+            },
+            _ => (Some(Vec::new()), Bytes::new()),
         };
-        Ok(Self { kind: kind.unwrap_or_default(), ttl_ms, content, dump })
+        let kind = kind.unwrap_or_default();
+        let is_supported = is_supported_type(&kind) && digest.is_some();
+        Ok(Self { kind, is_supported, ttl_ms, content: digest.unwrap_or_default(), dump })
     }
 
     /// Of a hash, once an import has given its fields back when they expire.
@@ -191,6 +201,12 @@ impl Seen {
     }
 
     fn difference(&self, here: &Self) -> Option<String> {
+        if !self.is_supported {
+            return Some(format!(
+                "this {} cannot be represented here (--skip-unsupported leaves it out)",
+                self.kind
+            ));
+        }
         if self.kind != here.kind {
             return Some(match (self.kind.as_str(), here.kind.as_str()) {
                 ("none", _) => "only here".to_owned(),

@@ -4,6 +4,7 @@
 
 use super::caller::Caller;
 use super::events::Events;
+use super::files::{NAMED_MAX, load_library};
 use super::lineage::Server;
 use super::live::SAVE_EVERY;
 use super::parking::{parked, unpark_all};
@@ -13,7 +14,9 @@ use super::scan::{Scan, for_each};
 use super::state::{Phase, State, Wish};
 use crate::load::{self, Key, Target, VALUE_BYTES_MAX};
 use anyhow::bail;
+use holdfast_engine::rdb::content_digest;
 use holdfast_proto::resp::reply::Value;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -34,13 +37,23 @@ pub(super) struct Copier {
     /// `None`: some may have been missed.
     events: Option<Events>,
     saved: Instant,
+    skips_unsupported: bool,
+    /// The source has `PEXPIRETIME`, as from Redis 7 on.
+    tells_moments: bool,
+    /// Keys that were left out.
+    named: BTreeSet<(u32, Vec<u8>)>,
 }
 
 impl Copier {
-    pub(super) fn new(source: Source, target: Arc<Target>, mut state: State) -> Self {
+    pub(super) fn new(
+        source: Source,
+        target: Arc<Target>,
+        mut state: State,
+        skips_unsupported: bool,
+    ) -> Self {
         state.history.clear();
         INEXACT.clone_into(&mut state.note);
-        let there = Caller::new(Arc::new(Target::one(source.uri.clone(), source.tls.clone())));
+        let there = Caller::new(source.target());
         Self {
             source,
             state,
@@ -49,6 +62,9 @@ impl Copier {
             target,
             events: None,
             saved: Instant::now(),
+            skips_unsupported,
+            tells_moments: false,
+            named: BTreeSet::new(),
         }
     }
 
@@ -80,6 +96,7 @@ impl Copier {
 
     async fn copy_all(&mut self) -> anyhow::Result<()> {
         self.check_source().await?;
+        self.tells_moments = !self.there.call_all(0, &[["PEXPIRETIME", ""]]).await?[0].is_error();
         self.state.phase = Phase::Filling;
         self.state.renew(&mut self.here).await?;
         self.events = Some(Events::subscribe(self.source.connect().await?).await?);
@@ -97,7 +114,21 @@ impl Copier {
             // A server drops subscribers that do not read.
             self.catch_up().await?;
         }
+        self.copy_libraries().await?;
         self.state.phase = Phase::Following;
+        Ok(())
+    }
+
+    /// No event tells of them. A server that does not show them has none to give.
+    pub(super) async fn copy_libraries(&mut self) -> anyhow::Result<()> {
+        let listed = self.there.call_all(0, &[["FUNCTION", "LIST", "WITHCODE"]]).await?;
+        for library in listed[0].as_array().unwrap_or_default() {
+            let fields = library.as_array().unwrap_or_default().as_chunks().0;
+            let code = fields.iter().find(|[name, _]| name.as_bytes() == Some(b"library_code"));
+            if let Some([_, Value::Bulk(code)]) = code {
+                load_library(&self.target, code).await?;
+            }
+        }
         Ok(())
     }
 
@@ -112,33 +143,56 @@ impl Copier {
 
     async fn copy(&mut self, database: u32, keys: &[Vec<u8>]) -> anyhow::Result<()> {
         for keys in keys.chunks(KEYS_AT_ONCE) {
-            let answers = self.there.call_all(database, &for_each(keys, &["DUMP", "PTTL"])).await?;
+            let (ask, since_ms) = match self.tells_moments {
+                true => ("PEXPIRETIME", 0),
+                false => ("PTTL", self.here.time_ms().await?),
+            };
+            let answers = self.there.call_all(database, &for_each(keys, &["DUMP", ask])).await?;
             // The connection may have been made again, to a source that has restarted without these keys.
             if answers.contains(&Value::Null) {
                 self.check_source().await?;
             }
             let (mut commands, mut long) = (Vec::new(), Vec::new());
             for (key, found) in keys.iter().zip(answers.chunks(2)) {
-                match found {
-                    [Value::Bulk(dump), Value::Integer(ttl_ms @ (-1 | 1..))]
-                        if dump.len() > VALUE_BYTES_MAX =>
-                    {
-                        long.push((key, dump, u64::try_from(*ttl_ms).ok()));
+                let name = parked(key).into_owned();
+                let found = value_of(key, found, since_ms)?;
+                match found.filter(|(dump, _)| !self.skips(database, key, dump)) {
+                    None => commands.push(vec![b"DEL".into(), name]),
+                    Some((dump, expires_ms)) if dump.len() > VALUE_BYTES_MAX => {
+                        long.push(Key { name, expires_ms, value: dump.to_vec() });
                     }
-                    _ => commands.push(replacement(&parked(key), found)?),
+                    Some((dump, expires_ms)) => commands.push(vec![
+                        b"RESTORE".into(),
+                        name,
+                        expires_ms.to_string().into(),
+                        dump.to_vec(),
+                        b"REPLACE".into(),
+                        b"ABSTTL".into(),
+                    ]),
                 }
             }
             self.here.execute_all(database, &commands).await?;
-            let now_ms = if long.is_empty() { 0 } else { self.here.time_ms().await? };
-            for (name, dump, ttl_ms) in long {
-                let expires_ms = ttl_ms.map_or(0, |ttl_ms| now_ms.saturating_add(ttl_ms));
-                let key = Key { name: parked(name).into_owned(), expires_ms, value: dump.to_vec() };
+            for key in long {
                 load::replace(&self.target, database, key).await?;
                 self.show_life().await?;
             }
             self.show_life().await?;
         }
         Ok(())
+    }
+
+    /// Names the first keys that are left out.
+    fn skips(&mut self, database: u32, key: &[u8], dump: &[u8]) -> bool {
+        let is_skipped =
+            self.skips_unsupported && content_digest(dump).is_err_and(|it| it.is_foreign());
+        if is_skipped && self.named.len() < NAMED_MAX && self.named.insert((database, key.to_vec()))
+        {
+            let key = String::from_utf8_lossy(key);
+            eprintln!(
+                "holdfast: left out, as it cannot be represented here: key {key:?} in database {database}"
+            );
+        }
+        is_skipped
     }
 
     async fn show_life(&mut self) -> anyhow::Result<()> {
@@ -150,18 +204,16 @@ impl Copier {
     }
 }
 
-/// The command that makes a key what the answers to DUMP and PTTL say.
-fn replacement(key: &[u8], found: &[Value]) -> anyhow::Result<Vec<Vec<u8>>> {
+/// A key's payload and when it expires (0: never), by the answers to DUMP and about its expiry, which counts from `since_ms`.
+fn value_of<'a>(
+    key: &[u8],
+    found: &'a [Value],
+    since_ms: u64,
+) -> anyhow::Result<Option<(&'a [u8], u64)>> {
     Ok(match found {
-        [Value::Null, _] | [_, Value::Integer(-2 | 0)] => vec![b"DEL".into(), key.into()],
-        [Value::Bulk(dump), Value::Integer(ttl_ms)] => {
-            vec![
-                b"RESTORE".into(),
-                key.into(),
-                ttl_ms.max(&0).to_string().into(),
-                dump.to_vec(),
-                b"REPLACE".into(),
-            ]
+        [Value::Null, _] | [_, Value::Integer(-2 | 0)] => None,
+        [Value::Bulk(dump), Value::Integer(ms)] => {
+            Some((dump, u64::try_from(*ms).map_or(0, |ms| since_ms.saturating_add(ms))))
         }
         _ => {
             let error = found.iter().find(|answer| answer.is_error()).and_then(Value::as_bytes);

@@ -18,7 +18,7 @@ pub(super) async fn check(server: &mut Connection) -> anyhow::Result<()> {
         let flags = flags.as_bytes().unwrap_or_default();
         ensure!(
             flags.contains(&b'E') && flags.contains(&b'A'),
-            "it does not tell which keys change: set its notify-keyspace-events to EA"
+            "it does not tell which keys change: run `CONFIG SET notify-keyspace-events EA` there"
         );
     }
     Ok(())

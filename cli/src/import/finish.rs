@@ -8,7 +8,7 @@ use super::journal::Journal;
 use super::marks::{OWN, StreamId, is_own};
 use super::primaries::Info;
 use super::state::{self, Phase, State};
-use super::{ImportArgs, events, expiry, scan};
+use super::{ImportArgs, configuration, events, expiry, scan};
 use crate::client::Connection;
 use crate::cluster::ClusterArgs;
 use crate::load::evictions::{Evicted, Reading};
@@ -17,15 +17,20 @@ use crate::load::{Target, call};
 use anyhow::{Context, ensure};
 use futures_util::future::try_join_all;
 use holdfast_platform::clock;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// For how long the source refuses writes: so long have clients to change over.
+/// For how long the source holds writes back, in which the cut-over must succeed.
 const PAUSE: Duration = Duration::from_secs(60);
 /// What is under way takes milliseconds; a source that is not caught up by then goes on.
 const CATCH_UP_MAX: Duration = Duration::from_secs(10);
 /// `aof-everysec` has synced a write by then.
 const SYNCED_AFTER: Duration = Duration::from_secs(2);
+
+/// More replicas than any server has.
+const REPLICAS_UNREACHABLE: &str = "1000000";
+const YEAR_MS: &str = "31536000000";
 
 const BEGIN_ANEW: &str = "the import must start over, after a FLUSHALL of this cluster";
 
@@ -39,11 +44,23 @@ pub(super) async fn cut_over(
 ) -> anyhow::Result<bool> {
     let (mut paused, pause_ends) = (Vec::new(), clock::monotonic() + PAUSE);
     let mut verdict = attempt(caller, followers, evictions, args, cluster, &mut paused).await;
+    let are_all_paused = paused.len() == followers.len();
     let state = followers[0].state();
     if let Ok(Verdict::Complete(note)) = &verdict {
         (state.phase, state.note) = (Phase::Finishing, note.clone());
         match make_final(caller, state, cluster).await {
             Ok(()) if clock::monotonic() < pause_ends => {
+                let mut ways_back = BTreeSet::new();
+                for server in &mut paused {
+                    ways_back.insert(refuse_writes(server).await);
+                }
+                state.note += &match Option::<Vec<_>>::from_iter(ways_back) {
+                    Some(ways) if are_all_paused => format!(
+                        "; the source takes no writes until it restarts or is sent {}",
+                        ways.join(" or ")
+                    ),
+                    _ => "; the source cannot be made to refuse writes, so what is written to it from now on stays there".to_owned(),
+                };
                 state.synced = true;
                 return Ok(true);
             }
@@ -61,6 +78,31 @@ pub(super) async fn cut_over(
     state.renew(caller).await?;
     state::forget_finish(caller).await?;
     Ok(false)
+}
+
+/// For good, so that no client which was forgotten writes where nobody reads. Returns the command that ends it.
+async fn refuse_writes(server: &mut Connection) -> Option<String> {
+    let by_setting = async {
+        let former = call(server, &["CONFIG", "GET", "min-replicas-*"]).await?;
+        let value_of = |name: &str| {
+            let pairs = former.as_array().unwrap_or_default().as_chunks().0;
+            let [_, value] = pairs.iter().find(|[it, _]| it.as_bytes() == Some(name.as_bytes()))?;
+            value.as_integer()
+        };
+        // 0 would turn the other setting off.
+        if value_of("min-replicas-max-lag") == Some(0) {
+            call(server, &["CONFIG", "SET", "min-replicas-max-lag", "10"]).await?;
+        }
+        call(server, &["CONFIG", "SET", "min-replicas-to-write", REPLICAS_UNREACHABLE]).await?;
+        let former =
+            value_of("min-replicas-to-write").filter(|it| it.to_string() != REPLICAS_UNREACHABLE);
+        anyhow::Ok(format!("`CONFIG SET min-replicas-to-write {}`", former.unwrap_or(0)))
+    };
+    if let Ok(way_back) = by_setting.await {
+        return Some(way_back);
+    }
+    let paused = call(server, &["CLIENT", "PAUSE", YEAR_MS, "WRITE"]).await;
+    paused.ok().map(|_| "`CLIENT UNPAUSE`".to_owned())
 }
 
 /// Waits until the source's last writes and the new phase are on the disks. An import that a loss of power took back
@@ -177,27 +219,19 @@ async fn attempt(
     );
     let counts = format!("{there} keys there, {here} here");
     // Nothing has expired here that has not there, so the counts of an exact import are equal.
-    if there != here && !args.scan && !args.options.skip_unsupported {
+    if there != here && !args.scan && !args.skip_unsupported {
         return Ok(Verdict::GoOn(format!("{counts}; `holdfast compare` names the difference")));
     }
     if !state::is_to_finish(caller).await? {
         return Ok(Verdict::GoOn("`import finish` was interrupted".to_owned()));
     }
-    let Some(left) = PAUSE.checked_sub(begun.elapsed() + SYNCED_AFTER) else {
+    if begun.elapsed() + SYNCED_AFTER > PAUSE {
         return Ok(Verdict::too_late());
-    };
+    }
     // Redis's and Valkey's name.
     followers[0].state().field_expiry = total("subexpiry") + total("keys_with_volatile_items") > 0;
-    let writes = match paused.len() == followers.len() {
-        true => format!("the source refuses writes for another {} s", left.as_secs()),
-        false => "the source cannot be paused, so what is written to it from now on stays there"
-            .to_owned(),
-    };
     let way = if args.scan { format!("; {INEXACT}") } else { String::new() };
-    Ok(Verdict::Complete(format!(
-        "{counts} after {} ms; {writes}{way}",
-        begun.elapsed().as_millis()
-    )))
+    Ok(Verdict::Complete(format!("{counts} after {} ms{way}", begun.elapsed().as_millis())))
 }
 
 /// Has a primary refuse writes, and says what it has then.
@@ -224,6 +258,7 @@ async fn catch_up(follower: &mut Follower, info: &Info, begun: Instant) -> anyho
             let Ok(mut server) = copier.source.connect().await else { return Ok(false) };
             // What has changed while they were off is not known, so the import cannot go on.
             events::check(&mut server).await?;
+            copier.copy_libraries().await?;
             return copier.catch_up().await;
         }
     };
@@ -335,6 +370,7 @@ pub(super) async fn complete(
         }
         state.synced = true;
     }
+    configuration::apply_settings(&state.settings, cluster).await?;
     // Its scripts are to run also where those of clients may not.
     let mut own = Caller::new(Arc::new(Target::unrestricted(cluster)?));
     loop {

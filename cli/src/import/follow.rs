@@ -1,11 +1,13 @@
 //! A live import as a whole: a follower for each primary of the source, from the start to the cut-over.
 
 use super::caller::Caller;
+use super::check::{Findings, Needs, check_rights, needs_of};
+use super::configuration::Additions;
 use super::copier::{Copier, INEXACT};
 use super::lineage::Server;
 use super::live::{Live, Plan};
 use super::marks::StreamId;
-use super::primaries::{self, SLOTS_MOVE, Source};
+use super::primaries::{self, Info, SLOTS_MOVE, Source};
 use super::state::{self, Phase, State, Wish};
 use super::{ImportArgs, events, finish};
 use crate::cluster::ClusterArgs;
@@ -21,6 +23,8 @@ use holdfast_proto::placement::{Placement, SETTING};
 use indicatif::{MultiProgress, ProgressBar};
 use std::path::Path;
 use std::sync::Arc;
+
+const NOT_EMPTY: &str = "the cluster has keys already; it must be empty: run FLUSHALL there, or import into a new instance";
 
 /// Brings one primary's keys.
 pub(super) enum Follower {
@@ -56,25 +60,62 @@ pub(super) async fn run(uri: &str, args: &ImportArgs, cluster: &ClusterArgs) -> 
     let mut caller = Caller::new(Arc::clone(&target));
     let states = State::read_all(&mut caller).await?;
     let former = states.first().map(|state| state.owner.clone()).unwrap_or_default();
-    let mut states = finish::take_back(&mut caller, states, cluster).await?;
-    if let Some(state) = states.first_mut().filter(|state| state.phase == Phase::Finishing) {
+    let mut states =
+        if args.check { states } else { finish::take_back(&mut caller, states, cluster).await? };
+    if let Some(state) = states.first_mut().filter(|it| it.phase == Phase::Finishing && !args.check)
+    {
         remove_folder(&args.work_dir, &former);
         return finish::complete(&mut caller, state, cluster).await;
     }
-    let sources = primaries::discover(uri, args.source_cacert.as_deref()).await?;
-    for (at, source) in sources.iter().enumerate() {
-        check(source, states.get(at), args.scan).await.with_context(|| source.name())?;
-    }
     let (spec, setbacks) = (present_spec(cluster).await?, fill::setbacks(cluster).await?);
-    let evictions = fill::reading(cluster, &target).await?;
-    target.learn_shards(&fill::topology(cluster).await?)?;
+    let (evictions, mut findings) = (fill::reading(cluster, &target).await?, Findings::default());
+    let sources = findings.pass(primaries::discover(uri, &args.tls).await).unwrap_or_default();
+    let mut args = args.clone();
+    if let Some(source) = sources.first() {
+        let (theirs, own) = (source.info().await?, Info::new(&caller.call(0, &["INFO"]).await?));
+        ensure!(theirs.field("run_id") != own.field("run_id"), "the source is this cluster itself");
+        // It serves no PSYNC.
+        args.scan |= theirs.is_holdfast();
+    }
+    let (args, mut additions) = (&args, Additions::default());
+    for (at, source) in sources.iter().enumerate() {
+        findings
+            .pass(check(source, states.get(at), args.scan).await.with_context(|| source.name()));
+    }
+    for source in sources.iter().filter(|_| !args.scan) {
+        let asked = check_rights(source, &mut findings).await;
+        findings.pass(asked.with_context(|| source.name()));
+    }
     // Later changes would make an evicted key anew, with a part of its value.
-    ensure!(
-        args.scan || !evictions.may_evict,
-        "a live import needs a cluster that evicts nothing: `holdfast parameters set maxmemory-policy=noeviction` until it is finished"
-    );
+    if !args.scan && evictions.may_evict {
+        findings.obstacle(format!(
+            "a live import needs a cluster that evicts nothing: `{} parameters set maxmemory-policy=noeviction` until it is finished",
+            cluster.command()
+        ));
+    }
+    let (mut needs, reported) = (Needs::default(), ClusterSettings::of(&spec).compatibility);
+    // An import that goes on has been through this.
+    if states.iter().all(|state| state.known().is_none()) {
+        for source in &sources {
+            let found = needs_of(source, reported, args.skip_unsupported, &mut findings).await;
+            needs.add(findings.pass(found.with_context(|| source.name())).unwrap_or_default());
+        }
+    }
+    needs.check(&spec, cluster, &mut findings);
+    if states.is_empty() {
+        if target.key_count().await? > 0 {
+            findings.obstacle(NOT_EMPTY.to_owned());
+        }
+        if let Some(source) = sources.first() {
+            additions = args.configuration.plan(Some(source), &spec, cluster, &mut findings).await;
+        }
+    }
+    super::conclude(&findings, args, cluster)?;
+    additions.users.create(cluster).await?;
+    target.learn_shards(&fill::topology(cluster).await?)?;
     let rules = spec.settings.get(SETTING).map_or("", String::as_str);
-    let states = take_over(&mut caller, states, &sources, setbacks, rules).await?;
+    let first = State { settings: additions.settings, ..State::default() };
+    let states = take_over(&mut caller, states, &sources, first, setbacks, rules).await?;
     let owner = &states[0].owner;
     target.claim(Claim::new(&["HGET", &StreamId(0).state(), "owner"], owner.clone()));
     remove_folder(&args.work_dir, &former);
@@ -88,7 +129,12 @@ pub(super) async fn run(uri: &str, args: &ImportArgs, cluster: &ClusterArgs) -> 
         let target = Arc::clone(&target);
         if args.scan {
             eprintln!("holdfast: {} is followed {INEXACT}", source.name());
-            followers.push(Follower::Copier(Box::new(Copier::new(source, target, state))));
+            followers.push(Follower::Copier(Box::new(Copier::new(
+                source,
+                target,
+                state,
+                args.skip_unsupported,
+            ))));
             continue;
         }
         let plan = Plan {
@@ -97,7 +143,7 @@ pub(super) async fn run(uri: &str, args: &ImportArgs, cluster: &ClusterArgs) -> 
             placement: Placement::parse(rules).map_err(anyhow::Error::msg)?,
             databases: u16::try_from(spec.databases_for_clients(&ClusterSettings::of(&spec)))?,
             folder: folder.path().join(state.stream.0.to_string()),
-            options: args.options.clone(),
+            skips_unsupported: args.skip_unsupported,
         };
         let live = Live::begin(plan, state, bars.add(ProgressBar::new_spinner())).await?;
         followers.push(Follower::Replica(Box::new(live)));
@@ -150,7 +196,6 @@ async fn conduct(
 /// Refuses a server that cannot be followed, or not from `state` on.
 async fn check(source: &Source, state: Option<&State>, by_scan: bool) -> anyhow::Result<()> {
     let info = source.info().await?;
-    ensure!(info.field("holdfast_version").is_empty(), "it is a Holdfast; use backups");
     ensure!(
         info.field("role") != "slave",
         "it is a replica, whose writes cannot be paused; name its primary"
@@ -200,18 +245,16 @@ pub(super) async fn left_behind(
     Ok(states)
 }
 
-/// The states to go on from, as this process's own.
+/// The states to go on from, as this process's own. Those that are missing begin as `first`.
 async fn take_over(
     caller: &mut Caller,
     states: Vec<State>,
     sources: &[Source],
+    first: State,
     setbacks: Setbacks,
     rules: &str,
 ) -> anyhow::Result<Vec<State>> {
-    ensure!(
-        !states.is_empty() || caller.target().key_count().await? == 0,
-        "the cluster has keys already; it must be empty"
-    );
+    ensure!(!states.is_empty() || caller.target().key_count().await? == 0, NOT_EMPTY);
     let mut states = left_behind(caller, states).await?;
     let is_cut_over = |state: &State| [Phase::Finishing, Phase::Finished].contains(&state.phase);
     ensure!(!states.iter().any(is_cut_over), "another process has come to the cut-over meanwhile");
@@ -229,8 +272,7 @@ async fn take_over(
     let former: Vec<_> = states.iter().map(|state| state.owner.clone()).collect();
     let libraries = if states.is_empty() { caller.libraries().await? } else { None };
     let libraries = libraries.map(|names| names.join(","));
-    states
-        .resize_with(sources.len(), || State { libraries: libraries.clone(), ..State::default() });
+    states.resize(sources.len(), State { libraries, ..first });
     let owner = claim::new_owner();
     for (number, (state, source)) in states.iter_mut().zip(sources).enumerate() {
         if state.known().is_none() || state.rules != rules {

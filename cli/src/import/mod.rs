@@ -1,11 +1,13 @@
 //! `holdfast import`: data of Redis and Valkey, from files or from a running server.
 
 mod caller;
+mod check;
 mod compare;
+mod configuration;
 mod copier;
 mod events;
 mod expiry;
-mod file;
+mod files;
 mod finish;
 mod follow;
 mod journal;
@@ -24,6 +26,7 @@ mod source;
 mod spool;
 mod state;
 mod stream;
+mod tls;
 mod transfer;
 
 use crate::cluster::ClusterArgs;
@@ -34,8 +37,8 @@ use crate::output::say;
 use crate::process::stop_signal::StopSignal;
 use anyhow::{Context, bail, ensure};
 use caller::Caller;
-use file::Options;
-use holdfast_proto::parameters::ClusterSettings;
+use check::Findings;
+use files::Files;
 use indicatif::{HumanBytes, HumanCount};
 use state::{Phase, State};
 use std::path::PathBuf;
@@ -51,26 +54,34 @@ const LOOK_EVERY: Duration = Duration::from_millis(50);
 const SILENCE_MAX_MS: u64 = 10_000;
 /// Longer than it waits after a lost connection, or for the last writes.
 const GONE_AFTER_MS: u64 = 60_000;
+/// The exit code of a check, a status or a comparison that has found something wrong.
+const NOT_WELL: i32 = 3;
 
-/// Bring data of Redis or Valkey into an empty cluster.
+/// Bring the data, users and settings of Redis, Valkey or another Holdfast into an empty cluster.
 ///
 /// From a running server the cluster gets a full sync, then each change as it happens, until
 /// `holdfast import finish`. If restarted, the import resumes where it stopped.
-#[derive(clap::Args)]
+#[derive(clap::Args, Clone)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 pub(crate) struct ImportArgs {
-    /// RDB files (of a cluster: one of each primary), or the URI of a running server (of a cluster: any).
+    /// RDB files, append-only files or their directories (of a cluster: one of each primary), also with gzip or zstd, or `-`
+    /// for the standard input. Or the URI of a running server (of a cluster: any).
     #[arg(required = true, value_name = "FILE|URI")]
     sources: Vec<String>,
-    #[command(flatten)]
-    options: Options,
+    /// Only list what stands in the way, and what would be different here. Exits with 3 if the import would be refused.
+    #[arg(long)]
+    check: bool,
+    /// Leave out keys that cannot be represented here, such as those of modules.
+    #[arg(long)]
+    skip_unsupported: bool,
     /// For servers that refuse PSYNC: copy keys with SCAN and DUMP, and again on their events. Not exact.
-    #[arg(long, conflicts_with = "skip_unsupported")]
+    #[arg(long)]
     scan: bool,
-    /// CA certificate of the server, for rediss://.
-    #[arg(long, value_name = "FILE")]
-    source_cacert: Option<PathBuf>,
-    /// Where the server's snapshot, and what it sends meanwhile, is kept.
+    #[command(flatten)]
+    configuration: configuration::Options,
+    #[command(flatten)]
+    tls: tls::SourceTls,
+    /// For temporary files: the server's snapshot and what it sends meanwhile, a pipe's content, replayed append-only files.
     #[arg(long, value_name = "DIR", default_value = ".")]
     work_dir: PathBuf,
     /// Address for Prometheus metrics on the lag of a live import.
@@ -80,11 +91,11 @@ pub(crate) struct ImportArgs {
     command: Option<ImportCommand>,
 }
 
-#[derive(clap::Subcommand)]
+#[derive(clap::Subcommand, Clone)]
 enum ImportCommand {
-    /// Show the progress of a live import.
+    /// Show the progress of a live import. Exits with 3 if it is broken, or no process does it.
     Status,
-    /// Pause the source's writes, wait for the last of them, and end the import.
+    /// Stop the source's writes for good, wait for the last of them, and end the import.
     Finish {
         /// The source is gone for good: end with what has come. Stop the running `holdfast import` first, but not while it
         /// loads its snapshot. Also for keys that an import has left with over 1,114 years to live.
@@ -101,32 +112,45 @@ pub(crate) async fn run(args: &ImportArgs, cluster: &ClusterArgs) -> anyhow::Res
         Some(ImportCommand::Status) => status(cluster).await,
         Some(ImportCommand::Finish { without_source }) => finish(cluster, *without_source).await,
         None => match args.sources.as_slice() {
-            [uri] if uri.contains("://") => follow::run(uri, args, cluster).await,
+            [uri] if is_uri(uri) => follow::run(uri, args, cluster).await,
             files => {
-                ensure!(!files.iter().any(|file| file.contains("://")), "give one URI, or files");
+                ensure!(!files.iter().any(|file| is_uri(file)), "give one URI, or files");
                 let files: Vec<PathBuf> = files.iter().map(PathBuf::from).collect();
-                load_files(&files, &args.options, cluster).await
+                load_files(&files, args, cluster).await
             }
         },
     }
 }
 
+/// Also a mistyped one: as a file's name, its password would be printed.
+fn is_uri(text: &str) -> bool {
+    text.contains("://") || text.split_once('@').is_some_and(|(login, _)| login.contains(":/"))
+}
+
+/// Returns if the import is to go on.
+fn conclude(findings: &Findings, args: &ImportArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
+    if args.check {
+        std::process::exit(if findings.report(cluster.json)? { 0 } else { NOT_WELL });
+    }
+    findings.admit()
+}
+
 async fn load_files(
-    files: &[PathBuf],
-    options: &Options,
+    paths: &[PathBuf],
+    args: &ImportArgs,
     cluster: &ClusterArgs,
 ) -> anyhow::Result<()> {
-    let found = file::check(files, options).await?;
-    let spec = present_spec(cluster).await?;
-    let databases = spec.databases_for_clients(&ClusterSettings::of(&spec));
-    ensure!(
-        found.databases <= databases,
-        "there are keys in database {}, this cluster has only {databases}",
-        found.databases - 1
-    );
-    let target = Arc::new(Target::of(cluster).await?);
+    let (spec, target) = (present_spec(cluster).await?, Arc::new(Target::of(cluster).await?));
+    let (files, mut findings) = Files::check(paths, &args.work_dir, args.skip_unsupported).await?;
+    let identity = files.identity();
+    files.found.needs.check(&spec, cluster, &mut findings);
+    findings.pass(fill::is_empty(&target, &identity, &fill::setbacks(cluster).await?).await);
+    let additions = args.configuration.plan(None, &spec, cluster, &mut findings).await;
+    conclude(&findings, args, cluster)?;
     let begun = Instant::now();
-    fill::run(cluster, &target, &file::identity(files)?, file::load(files, &target, 0)).await?;
+    additions.users.create(cluster).await?;
+    let found = fill::run(cluster, &target, &identity, files.load(&target, 0)).await?;
+    configuration::apply_settings(&additions.settings, cluster).await?;
     let seconds = begun.elapsed().as_secs_f64();
     if cluster.json {
         let value = serde_json::json!({
@@ -136,9 +160,6 @@ async fn load_files(
         return Ok(());
     }
     say!("imported {} keys in {seconds:.1} s", HumanCount(found.keys));
-    if found.unsupported > 0 {
-        say!("{}", found.describe());
-    }
     Ok(())
 }
 
@@ -183,17 +204,24 @@ async fn status(cluster: &ClusterArgs) -> anyhow::Result<()> {
             "note": note,
         });
         say!("{value}");
-        return Ok(());
-    }
-    let behind = HumanBytes(*behind_bytes);
-    say!("import from {source}: {}", phase.name());
-    if running || *phase == Phase::Finished {
-        say!("behind the source: {behind}, {:.1} s", *behind_ms as f64 / 1000.0);
     } else {
-        say!("nobody has done it for {} s: run the same `holdfast import` again", silent_ms / 1000);
+        let behind = HumanBytes(*behind_bytes);
+        say!("import from {source}: {}", phase.name());
+        if running || *phase == Phase::Finished {
+            say!("behind the source: {behind}, {:.1} s", *behind_ms as f64 / 1000.0);
+        } else {
+            say!(
+                "nobody has done it for {} s: run the same `holdfast import` again",
+                silent_ms / 1000
+            );
+        }
+        if !note.is_empty() {
+            say!("{note}");
+        }
     }
-    if !note.is_empty() {
-        say!("{note}");
+    // From the cut-over on its process gives no sign of life.
+    if *phase == Phase::Broken || !running && matches!(phase, Phase::Filling | Phase::Following) {
+        std::process::exit(NOT_WELL);
     }
     Ok(())
 }
@@ -243,8 +271,8 @@ async fn ask_to_finish(
         Phase::Following => state::want_finish(&mut caller).await?,
         Phase::Finishing if !state.synced => {}
         Phase::Finishing | Phase::Finished => eprintln!(
-            "holdfast: the cut-over began {} s ago, and what follows is from then. What the source has taken since \
-             its pause ended is not here: `holdfast compare` names the difference",
+            "holdfast: the cut-over began {} s ago, and what follows is from then. If the source has taken writes \
+             since, they are not here: `holdfast compare` names the difference",
             caller.time_ms().await?.abs_diff(state.heard_ms) / 1000
         ),
         Phase::Filling => bail!("the snapshot is still being loaded"),

@@ -1,12 +1,12 @@
 //! The servers that an import reads: one, or the primaries of a Redis Cluster.
 
+use super::tls::SourceTls;
 use crate::client::{ClientTls, Connection, Uri};
-use crate::load::call;
+use crate::load::{Target, call};
 use anyhow::{Context, anyhow, ensure};
 use holdfast_proto::resp::reply::Value;
 use holdfast_proto::slot::{SLOT_COUNT, Slot};
 use std::ops::RangeInclusive;
-use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -67,6 +67,15 @@ impl Info {
         self.0.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).unwrap_or("")
     }
 
+    /// Each field that begins so, without that beginning, and its value.
+    pub(super) fn fields(&self, prefix: &str) -> impl Iterator<Item = (&str, &str)> {
+        self.0.lines().filter_map(move |line| line.strip_prefix(prefix)?.split_once(':'))
+    }
+
+    pub(super) fn is_holdfast(&self) -> bool {
+        !self.field("holdfast_version").is_empty()
+    }
+
     /// Whether the server has this history of replication, or had it before its last promotion.
     pub(super) fn continues(&self, history: &str) -> bool {
         [self.field("master_replid"), self.field("master_replid2")].contains(&history)
@@ -84,12 +93,17 @@ impl Info {
 }
 
 /// The server at `uri`, or all primaries of its cluster in the order of their slots.
-pub(super) async fn discover(uri: &str, cacert: Option<&Path>) -> anyhow::Result<Vec<Source>> {
+pub(super) async fn discover(uri: &str, options: &SourceTls) -> anyhow::Result<Vec<Source>> {
     let uri = Uri { database: 0, ..Uri::parse(uri)? };
-    let tls = uri.tls.then(|| ClientTls::new(cacert, false)).transpose()?;
+    let tls = uri.tls.then(|| options.client()).transpose()?;
     let seed = Source::alone(uri, tls);
-    match seed.info().await?.field("cluster_enabled") {
-        "1" => seed.primaries_of_cluster().await.with_context(|| seed.name()),
+    let info = tokio::time::timeout(2 * ANSWER_TIMEOUT, seed.info()).await;
+    let info = info.unwrap_or_else(|_| Err(anyhow!("{} does not answer", seed.name())));
+    let info = info.map_err(|error| anyhow!("{error:#}: {}", options.cure(&seed.uri, &error)))?;
+    match info.field("cluster_enabled") {
+        "1" if !info.is_holdfast() => {
+            seed.primaries_of_cluster().await.with_context(|| seed.name())
+        }
         _ => Ok(vec![seed]),
     }
 }
@@ -105,6 +119,11 @@ impl Source {
             members: String::new(),
             successor: Arc::default(),
         }
+    }
+
+    /// For commands to the server that was discovered.
+    pub(super) fn target(&self) -> Arc<Target> {
+        Arc::new(Target::one(self.uri.clone(), self.tls.clone()))
     }
 
     /// Host and port.

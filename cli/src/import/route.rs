@@ -56,16 +56,11 @@ pub(super) fn route(
             return Err(unknown());
         }
         "eval" | "evalsha" | "fcall" => return Err(unknown()),
-        "xadd" | "xtrim" => {
-            let id_at = drop_spent_options(&mut command);
-            // It has made no id: that was an idempotent one which it knew already.
-            if command.get(id_at).is_some_and(|id| id.ends_with(b"*")) {
-                return Ok(Vec::new());
-            }
-        }
         _ => {}
     }
-    expiry::delay(spec.name, &mut command);
+    if !prepare(spec.name, &mut command) {
+        return Ok(Vec::new());
+    }
     let keys = command::keys(spec, &command).map_err(|_| unknown())?;
     for at in keys.iter().map(|key| key.index as usize) {
         if is_own(&command[at]) {
@@ -100,6 +95,24 @@ pub(super) fn route(
             vec![Step::Several { database, command, keys }]
         }
     })
+}
+
+/// Turns what a source has logged into what a client may send, and puts its expiries off. False if it has changed nothing there.
+pub(super) fn prepare(name: &str, command: &mut Command) -> bool {
+    if matches!(name, "xadd" | "xtrim") {
+        let id_at = drop_spent_options(command);
+        // It has made no id: that was an idempotent one which it knew already.
+        if command.get(id_at).is_some_and(|id| id.ends_with(b"*")) {
+            return false;
+        }
+    }
+    expiry::delay(name, command);
+    true
+}
+
+/// Whether a command, named in upper case, is one of a module, or of Redis's arrays, vector sets or rate limiters.
+pub(super) fn is_of_foreign_type(name: &str) -> bool {
+    name.contains('.') || ["AR", "V", "GCRA"].iter().any(|family| name.starts_with(family))
 }
 
 /// A source makes the trimming and the id of an `XADD` exact, but leaves options in it that no client may give with those.
@@ -194,6 +207,14 @@ mod tests {
         assert_eq!(steps("EVAL x 0"), Err(Refused::Unknown("EVAL".to_owned())));
         assert_matches!(steps("SORT a BY weight:* STORE b"), Err(Refused::Anew(_)));
         assert_eq!(steps("SWAPDB 0 1"), Err(Refused::Anew("SWAPDB")));
+    }
+
+    #[test]
+    fn no_command_of_a_supported_type_passes_for_a_foreign_one() {
+        assert!(["ARSET", "VADD", "JSON.SET"].into_iter().all(is_of_foreign_type));
+        for spec in command::all() {
+            assert!(!is_of_foreign_type(&spec.name.to_uppercase()), "{}", spec.name);
+        }
     }
 
     #[test]

@@ -16,6 +16,14 @@ impl Scratch {
         Self(Standalone::new(Engine::new(config), time_ms))
     }
 
+    /// Hands its data over as an RDB file, in slices.
+    pub(super) fn save(
+        &mut self,
+        write: impl FnMut(&[u8]) -> std::io::Result<()>,
+    ) -> std::io::Result<()> {
+        self.0.engine.write_checkpoint(write)
+    }
+
     /// Executes a command; its error is one.
     pub(super) fn call(&mut self, database: u32, command: &[Bytes]) -> anyhow::Result<Value> {
         let database = u16::try_from(database)?;

@@ -53,6 +53,8 @@ pub(crate) struct State {
     pub(super) rules: String,
     /// Those that the cluster had before the import, with commas between their names, if that is known.
     pub(super) libraries: Option<String>,
+    /// Those of the source that the cluster gets at the end.
+    pub(super) settings: BTreeMap<String, String>,
     /// Whether fields of hashes expire; known from [`Phase::Finishing`] on.
     pub(super) field_expiry: bool,
     /// In [`Phase::Finishing`]: no loss of power takes the import back to an earlier phase, so clients may write.
@@ -121,6 +123,7 @@ impl State {
             slots: text("slots"),
             rules: text("rules"),
             libraries: fields.get("libraries").filter(|names| *names != "?").cloned(),
+            settings: serde_json::from_str(&text("settings")).unwrap_or_default(),
             field_expiry: text("field_expiry") == "true",
             synced: text("synced") == "true",
             source: text("source"),
@@ -146,12 +149,13 @@ impl State {
         Ok(Some(state))
     }
 
-    fn fields(&self) -> [(&'static str, String); 19] {
+    fn fields(&self) -> [(&'static str, String); 20] {
         [
             ("stream", self.stream.0.to_string()),
             ("slots", self.slots.clone()),
             ("rules", self.rules.clone()),
             ("libraries", self.libraries.clone().unwrap_or_else(|| "?".to_owned())),
+            ("settings", serde_json::json!(self.settings).to_string()),
             ("field_expiry", self.field_expiry.to_string()),
             ("synced", self.synced.to_string()),
             ("source", self.source.clone()),
@@ -335,6 +339,7 @@ mod tests {
             slots: "0-9".to_owned(),
             rules: "prefix a:".to_owned(),
             libraries: Some("a,b".to_owned()),
+            settings: [("timeout".to_owned(), "5".to_owned())].into(),
             field_expiry: true,
             source: "db:6379".to_owned(),
             server: Server { address: "next:6379".to_owned(), run_id: "9f".to_owned() },

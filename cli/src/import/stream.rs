@@ -40,6 +40,11 @@ impl StreamReader {
         self.buffer.extend_from_slice(bytes);
     }
 
+    /// How far it has read, unless that is within a transaction.
+    pub(super) fn offset_at_rest(&self) -> Option<u64> {
+        self.transaction.is_none().then_some(self.offset)
+    }
+
     /// The next unit; `None` when more bytes are needed.
     pub(super) fn next_unit(&mut self) -> Result<Option<Unit>, String> {
         loop {
@@ -47,6 +52,15 @@ impl StreamReader {
             while self.buffer.first() == Some(&b'\n') {
                 self.buffer.advance(1);
                 self.offset += 1;
+            }
+            // An annotation in an append-only file.
+            if self.buffer.first() == Some(&b'#') {
+                let Some(end) = self.buffer.iter().position(|byte| *byte == b'\n') else {
+                    return Ok(None);
+                };
+                self.buffer.advance(end);
+                self.offset += end as u64;
+                continue;
             }
             let len = self.buffer.len();
             let read = self.scanner.decode(&mut self.buffer);

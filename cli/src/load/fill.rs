@@ -328,7 +328,11 @@ fn refuse_if_begun(known: Option<&str>, present: Option<&str>) -> anyhow::Result
 }
 
 /// False if it has a part of the same thing; an error if it has anything else.
-async fn is_empty(target: &Target, what: &str, present: &Setbacks) -> anyhow::Result<bool> {
+pub(crate) async fn is_empty(
+    target: &Target,
+    what: &str,
+    present: &Setbacks,
+) -> anyhow::Result<bool> {
     let keys = target.key_count().await?;
     let found = read_mark(target).await?;
     refuse_if_ended(found.as_deref(), present)?;

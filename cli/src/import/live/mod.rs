@@ -8,7 +8,6 @@ mod alone;
 mod fill;
 
 use super::caller::Caller;
-use super::file::Options;
 use super::marks;
 use super::primaries::{SLOTS_MOVE, Source};
 use super::queues::{Place, Queues};
@@ -19,7 +18,7 @@ use super::spool::Spool;
 use super::state::{Phase, State, Wish};
 use super::stream::{Command, StreamReader, Unit};
 use crate::load::Target;
-use anyhow::{Context, anyhow, bail, ensure};
+use anyhow::{Context, bail, ensure};
 use holdfast_proto::placement::Placement;
 use holdfast_proto::slot::Slot;
 use indicatif::{HumanBytes, ProgressBar};
@@ -47,7 +46,7 @@ pub(super) struct Plan {
     pub(super) databases: u16,
     /// For the snapshot and what came after it.
     pub(super) folder: PathBuf,
-    pub(super) options: Options,
+    pub(super) skips_unsupported: bool,
 }
 
 /// The import of one primary's stream.
@@ -217,14 +216,19 @@ impl Live {
         ensure!(!migrates && (source.slots.is_empty() || is_own()), SLOTS_MOVE);
         ensure!(
             database < self.plan.databases.into(),
-            "the source uses database {database}, which this cluster does not have"
+            "the source uses database {database}, which this cluster does not have: raise their number with `holdfast plan set --databases`"
         );
-        route(&self.plan.placement, database, command).map_err(|refused| match refused {
-            Refused::Unknown(name) => {
-                anyhow!("the source did {name}, which this cluster does not know")
+        route(&self.plan.placement, database, command).or_else(|refused| match refused {
+            Refused::Unknown(name) if route::is_of_foreign_type(&name) => {
+                ensure!(
+                    self.plan.skips_unsupported,
+                    "the source did {name}, which this cluster does not know: --skip-unsupported leaves it out"
+                );
+                Ok(Vec::new())
             }
+            Refused::Unknown(name) => bail!("the source did {name}, which this cluster does not know"),
             Refused::Anew(name) => {
-                anyhow!("the source did {name}: begin the import again, it does a full resync")
+                bail!("the source did {name}: begin the import again, it does a full resync")
             }
         })
     }
